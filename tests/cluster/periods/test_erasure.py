@@ -279,6 +279,45 @@ def test_a_scavenge_reports_an_unknown_file_of_a_log_server(
     assert running.files_with("Flo-of-Fir-Street") == []
 
 
+def leave_raft_group(running: Running, key: str, entry: str) -> Path:
+    """Leave a group's folder, as a log server does that has missed the deletion of the stream."""
+    groups = running.cluster.folder / "b" / "log" / "streams" / "jetstream" / "SYSTEM" / "_js_"
+    description = json.loads(next(groups.glob("S-*/meta.inf")).read_bytes())
+    assert description["metadata"]["stream"].startswith("pyesdb-")
+    description["metadata"]["stream"] = f"pyesdb-{key}"
+    folder = groups / f"S-R3F-{key}"
+    (folder / "msgs").mkdir(parents=True)
+    (folder / "msgs" / "1.blk").write_text(entry)
+    (folder / "meta.inf").write_text(json.dumps(description))
+    return folder
+
+
+def test_a_scavenge_deletes_the_raft_groups_that_a_log_server_has_left(
+    db: pyesdb.Database, running: Running
+) -> None:
+    db.create_store("described", description="Its purge ends the first period of the catalog.")
+    db.remove_store("described", purge=True)
+    store = with_deleted_customer(db, running, "Hal-of-Bay-Street")
+    for key in f"s{int(time.time()) - 3600:x}x{'0' * 16}", "0", "c0xab":
+        leave_raft_group(running, key, "Hal-of-Bay-Street")
+    assert store.scavenge(rewrite=True).erased
+    assert running.files_with("Hal-of-Bay-Street") == []
+
+
+@pytest.mark.long
+def test_a_scavenge_keeps_the_raft_groups_that_may_still_start(
+    db: pyesdb.Database, running: Running
+) -> None:
+    store = with_deleted_customer(db, running, "Ida-of-Bay-Street")
+    keys = f"s{int(time.time()) + 3600:x}x{'0' * 16}", "c999999999xab"
+    folders = [leave_raft_group(running, key, "votes") for key in keys]
+    assert store.scavenge(rewrite=True).kept_by_cluster
+    for folder in folders:
+        assert (folder / "msgs" / "1.blk").read_text() == "votes"
+        shutil.rmtree(folder)
+    assert store.scavenge().erased
+
+
 def test_a_stream_that_a_recovery_has_dropped_is_erased(
     db: pyesdb.Database, running: Running
 ) -> None:
