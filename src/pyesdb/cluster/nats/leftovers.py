@@ -18,7 +18,7 @@ from pyesdb.cluster.nats.replies import JetStreamState, StreamConfig, StreamDeta
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.errors import Unavailable
-from pyesdb.platform.files import remove_tree
+from pyesdb.platform.files import remove_file, remove_tree
 
 _DESCRIPTION = "meta.inf"
 """The file in which a Raft group names its stream."""
@@ -62,7 +62,7 @@ def delete_group(folder: Path) -> None:
             if path.is_dir():
                 remove_tree(path)
             else:
-                path.unlink()
+                remove_file(path)
         folder.rmdir()
 
 
