@@ -28,6 +28,7 @@ from pyesdb.transfer import SourceConflict, copy_events, import_tenants
 from pyesdb.worker import ScheduleStatus, Tick, Worker, scan
 from pyesdb.worker.consumers import turns
 from pyesdb.worker.jobs.stores import TenantStores
+from pyesdb.worker.schedules import Recurrence
 from tests.support.cluster.served import Served
 from tests.support.scale.fixtures import not_replayed  # noqa: F401  (files are replaced)
 from tests.support.server.tools import serving
@@ -216,6 +217,33 @@ def test_a_parked_tick_shows_in_the_status_and_ends_nothing(
         rig.until(lambda: equals(worker.status().schedules, healthy))
     assert [tick.due.day for tick in ticks] == days
     assert store.stats().events == 4
+
+
+def test_a_replay_just_after_an_empty_poll_repeats_no_tick(
+    local: Harness, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ticks, store = start(local)
+    clock.set(january(3))
+    ticks.failing = {1}
+    worker = ticks.declare(max_retries=0, on_poison="park_stream")
+    with local.running(worker):
+        local.until(lambda: store.subscription_info("billing").parked and is_quiet(worker))
+    ticks.failing = set()
+    read_info, read_version = pyesdb.Store.subscription_info, Recurrence.read_version
+
+    def replay_and_read_info(store: pyesdb.Store, name: str) -> Any:
+        store.replay_parked(name)
+        return read_info(store, name)
+
+    def prepare_replay(recurrence: Recurrence, store: Any) -> Any:
+        monkeypatch.setattr(pyesdb.Store, "subscription_info", replay_and_read_info)
+        return read_version(recurrence, store)
+
+    monkeypatch.setattr(Recurrence, "read_version", prepare_replay)
+    with local.running(ticks.declare(max_retries=0, on_poison="park_stream")):
+        store.append("wakes-the-worker", NewEvent("E"))
+        local.until(lambda: any(tick.due.day == 3 for tick in ticks))
+    assert [tick.due.day for tick in ticks] == [1, 2, 3]
 
 
 def test_a_failing_tick_holds_the_later_ones_back(local: Harness, clock: FrozenClock) -> None:
