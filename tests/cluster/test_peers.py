@@ -111,3 +111,12 @@ def test_a_replica_is_needed_until_all_others_have_all_its_entries(
     assert needed(kept=False)  # it is about to delete its own
     answers["c"] = None
     assert not peers.are_caught_up(own, "bc")
+
+
+def test_calls_are_forwarded_to_a_silent_node_last() -> None:
+    members = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate("abcd")]
+    peers = Peers(cluster_of("tests", "a", members, "a secret of tests"), Placement("abcd", "a", 3))
+    first, *others = peers.addresses(7)
+    running = {member.name for member in members if peers.to_address(member) != first}
+    peers.is_running = running.__contains__
+    assert peers.addresses(7) == [*others, first]

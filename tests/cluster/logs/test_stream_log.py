@@ -149,7 +149,8 @@ def test_a_batch_that_the_previous_leader_never_answered_is_resent_to_the_new_le
     run(test)
 
 
-def test_a_request_that_the_previous_leader_never_answered_is_resent_to_the_new_leader() -> None:
+@pytest.mark.parametrize("trigger", ["resend", "repeat_open_check"])
+def test_an_unanswered_request_is_resent_after_an_election_or_a_partition(trigger: str) -> None:
     asked: list[str] = []
 
     class Silent(Server):
@@ -161,8 +162,10 @@ def test_a_request_that_the_previous_leader_never_answered_is_resent_to_the_new_
         store = Store(Silent(10))
         store.log.start(0, 0, store.deliver)
         await until(lambda: equals(len(asked), 1))
-        store.log.resend()
+        getattr(store.log, trigger)()
         await until(lambda: equals(store.numbers, [1]))
+        store.log.repeat_open_check()
+        assert store.log._confirmed.is_set()
 
     run(test)
 

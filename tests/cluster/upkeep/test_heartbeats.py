@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -70,6 +71,7 @@ def test_a_returning_node_gets_heartbeats_as_soon_as_it_sends_one() -> None:
         nodes[name] = Heartbeats(connection, cluster_of("shop", name, three(), SECRET), NodeHealth)
     for name in "bc":
         nodes[name]._missed |= {b"b": 0, b"c": 0}
+    returns = nodes["b"].on_returned = Mock()
     asyncio.run(publish(heartbeats._SUBJECT, b"b", 0))
     assert nodes["b"].reaches_all()
     assert nodes["c"].reaches_all()
@@ -77,3 +79,4 @@ def test_a_returning_node_gets_heartbeats_as_soon_as_it_sends_one() -> None:
     sent.clear()
     asyncio.run(publish(heartbeats._SUBJECT, b"b", 0))
     assert sent == [b"b"]
+    assert returns.call_count == 1

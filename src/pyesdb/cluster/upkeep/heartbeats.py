@@ -57,6 +57,8 @@ class Heartbeats:
         """When each node last announced that it reaches all nodes (monotonic seconds)."""
         self._slow_until: dict[bytes, int] = {}
         """The beat until which the disk of each node counts as slow."""
+        self.on_returned: Callable[[], None] = lambda: None
+        """Called on the connection's thread when an unreachable node is heard again."""
 
     @property
     def _majority(self) -> int:
@@ -123,6 +125,7 @@ class Heartbeats:
             if is_back:
                 with suppress(Unavailable):
                     await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
+                self.on_returned()
             self._assess()
 
     async def _on_hears_all(self, message: Msg) -> None:
