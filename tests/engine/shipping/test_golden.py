@@ -11,10 +11,13 @@ import pytest
 import pyesdb
 from pyesdb import operations
 from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.store.writing import journal
+from pyesdb.model import commands as c
 from pyesdb.operations.bucket_restore import plan_store
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
 from tests.support.golden.bucket import CONFIG, describe
+from tests.support.golden.files import EMAILS_WITHOUT_ADA, list_emails
 from tests.support.golden.look import HERE, backups, tokens
 from tests.support.golden.make import SOURCE_URL
 
@@ -22,7 +25,7 @@ Golden = tuple[str, dict[str, Any]]
 VERSIONS = [
     int(path.name.split(".")[0].removeprefix("bucket-")) for path in sorted(HERE.glob("bucket-*"))
 ]
-UNRELEASED: list[int] = [7]
+UNRELEASED: list[int] = []
 """A machine version that may still change. Its release writes its bucket, and empties this list."""
 
 
@@ -70,13 +73,63 @@ def test_each_recorded_time_of_the_stores_of_later_versions_restores(golden: Gol
         _check_each_time(golden, store_id)
 
 
+@pytest.mark.parametrize("golden", _since(4)[:3], indirect=True)
 def test_only_a_time_before_a_redaction_without_a_record_is_refused(golden: Golden) -> None:
+    """From version 7 on, each redaction has a record."""
     url, expected = golden
     first, *_, last = sorted(map(datetime.fromisoformat, expected["states"]["rich"]))
     with pyesdb.open(":memory:") as db:
         with pytest.raises(pyesdb.ConflictError, match="undo_erasures"):
             operations.restore_store(db, "rich", at=first, url=url)
         assert operations.restore_store(db, "rich", at=last, url=url).warnings == ()
+
+
+@pytest.mark.parametrize("golden", _since(7), indirect=True)
+def test_a_restore_of_an_earlier_time_repeats_the_erasure_of_a_person(golden: Golden) -> None:
+    url, expected = golden
+    first = min(map(datetime.fromisoformat, expected["states"]["forgotten"]))
+    with pyesdb.open(":memory:") as db:
+        operations.restore_store(db, "forgotten", at=first, url=url)
+        assert list_emails(db.store("forgotten")) == EMAILS_WITHOUT_ADA
+
+
+@pytest.mark.parametrize("golden", _since(7), indirect=True)
+def test_the_restores_replay_the_commands_of_version_7(
+    golden: Golden, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A base that already had their results would leave their rules untested."""
+    commands: list[c.Command] = []
+    to_entry = journal.to_entry
+
+    def record(*arguments: Any) -> c.Entry:
+        entry = to_entry(*arguments)
+        commands.extend(entry.commands)
+        return entry
+
+    monkeypatch.setattr(journal, "to_entry", record)
+    for store_id in "deployed", "forgotten":
+        _check_each_time(golden, store_id)
+    kinds = {type(command) for command in commands}
+    assert kinds >= {c.QueueSkipped, c.RetireSubscription, c.ErasePerson, c.EraseDeleted}
+    assert any(getattr(command, "is_decision", False) for command in commands)
+    assert any(isinstance(command, c.Scavenge) and command.streams for command in commands)
+
+
+@pytest.mark.parametrize("golden", _since(7), indirect=True)
+def test_a_restore_inherits_the_audit_log_and_the_removals_that_tokens_have_outlived(
+    golden: Golden,
+) -> None:
+    url, expected = golden
+    with pyesdb.open(":memory:") as db:
+        operations.restore_database(db, url)
+        earlier = [
+            [str(event.id), event.type] for event in db.audit() if event.stream == "$earlier"
+        ]
+        assert earlier == [
+            [id_, "Earlier" + kind.removeprefix("Earlier")] for id_, kind in expected["audit"]
+        ]
+        with pytest.raises(pyesdb.ConflictError, match="token"):
+            db.create_store("departed")
 
 
 def _check_each_time(golden: Golden, store_id: str) -> None:

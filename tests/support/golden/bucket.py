@@ -7,6 +7,7 @@ N is the machine version, because a restore replays that version's entries.
 
 import json
 import tarfile
+from collections.abc import Callable
 from contextlib import closing
 from datetime import UTC, datetime
 from typing import Any
@@ -18,7 +19,7 @@ from pyesdb.engine.node.catalog import actor
 from pyesdb.engine.store.writing import journal
 from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.clock import Clock
-from tests.support.golden import look, make
+from tests.support.golden import files, look, make
 from tests.support.shipping import Site
 
 CONFIG: Any = {"encryption": {"key": {"encrypted": "a1" * 32}.get, "required": False}}
@@ -39,6 +40,10 @@ def describe(db: pyesdb.Database, store_id: str) -> Any:
         content["records"] = look.records_of_format_6(db)
     if store_id == "lasting":
         content["records"] = look.records_of_format_7(db)
+    if store_id == "deployed":
+        content["records"] = look.records_of_deploys(db)
+    if store_id == "forgotten":
+        content["records"] = look.records_of_erasures(db, store_id)
     return json.loads(json.dumps(content))
 
 
@@ -52,6 +57,29 @@ def _revise(db: pyesdb.Database, store: pyesdb.Store) -> None:
     store.remove_subscription("brief")
     db.update_store("rich", description="revised")
     store.scavenge()
+
+
+def _write_version_7(site: Site, record: Callable[..., None]) -> None:
+    db = site.db
+    lasting = db.create_store("lasting")
+    record()
+    make.add_effects(lasting)
+    record("lasting")
+    site.clock.move(minutes=20)
+    make.keep_effects(db, lasting)
+    record("lasting")
+    make.stop_marks(db, lasting)
+    record("lasting")
+    deployed = db.create_store("deployed")
+    forgotten = db.create_store("forgotten")
+    record()
+    make.add_ticks(db, deployed)
+    make.deploy(deployed)
+    make.add_stream_rules(deployed)
+    files.add_people(forgotten)
+    record("deployed", "forgotten")
+    make.erase(forgotten)
+    record("forgotten")
 
 
 def _write_history(site: Site) -> dict[str, Any]:
@@ -103,17 +131,12 @@ def _write_history(site: Site) -> dict[str, Any]:
     record("aged")
     aged.scavenge()
     record("aged")
-    lasting = db.create_store("lasting")
-    record()
-    make.add_effects(lasting)
-    record("lasting")
-    site.clock.move(minutes=20)
-    make.keep_effects(db, lasting)
-    record("lasting")
-    make.stop_marks(db, lasting)
-    record("lasting")
+    _write_version_7(site, record)
+    first, _ = states["forgotten"].values()
+    del first["records"]  # a restore that undoes the later erasures writes its own records
+    audit = [[str(event.id), event.type] for event in db.audit()]
     times = {"now": site.clock.now.isoformat(), "gap": gap.isoformat()}
-    return {**times, "states": states, "tokens": look.tokens(db)}
+    return {**times, "states": states, "tokens": look.tokens(db), "audit": audit}
 
 
 def main() -> None:

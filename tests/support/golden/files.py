@@ -5,8 +5,9 @@
     imports/         a directory with a store for each unfinished import
     store.backup     a backup of the store `default`
     scavenged.backup a backup of the store `scavenged`
+    people.backup    a backup of the store `people`, from before the erasure of a person
     backups/         two runs of `back_up`; the second links the stores that have not changed
-    exports/         the stores `default` and `odd`
+    exports/         the stores `default`, `odd` and `ledger`
     cursors.pickle   two cursors
     expected.json    what the release itself has read from all of them
 
@@ -30,6 +31,7 @@ import time
 from collections.abc import Callable
 from contextlib import chdir, closing, suppress
 from dataclasses import asdict, dataclass, field
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -43,6 +45,7 @@ ODD_TYPES = ["application/jsonlines", "text/plain"]
 """The archive of format 1 also has `application/json`, because that release checked no data."""
 NEEDLE = "needle " * 500
 """The data of scavenged events."""
+EMAILS_WITHOUT_ADA = ["", "bob@example.org", "bob@example.org"]
 EXPORTS = {"default.jsonl": "jsonl", "default.jsonl.gz": "jsonl", "default.ce": "cloudevents"}
 
 
@@ -142,6 +145,7 @@ def add_stores(db: pyesdb.Database) -> None:
     db.create_store("erased")
     db.remove_store("erased", purge=True)
     db.copy_store("default", "copied", select=select.tags("t-1"), frozen=False)
+    db.copy_store("limited", "selected", select=select.event_type("E"), frozen=False)
     odd = db.create_store("odd")
     for content_type in ODD_TYPES:
         odd.append("s", [NewEvent("Odd", data, content_type=content_type) for data in ODD_DATA])
@@ -204,6 +208,51 @@ def add_hall(db: pyesdb.Database) -> None:
     store.append("second", NewEvent("Booked"))
 
 
+def run_schedule(db: pyesdb.Database) -> list[list[str]]:
+    """Return the due time and an effect id of each handled tick."""
+    from pyesdb.worker import Worker
+
+    worker = Worker(prefix="scheduled")
+    ticks: list[list[str]] = []
+
+    @worker.schedule("hourly", "0 * * * *")
+    def note(_: pyesdb.Store, tick: Any) -> None:
+        ticks.append([tick.due.isoformat(), str(tick.effect_id("mail"))])
+
+    worker.run_until_idle(db)
+    return ticks
+
+
+def add_schedule(db: pyesdb.Database) -> list[str]:
+    """Leave a tick that is due within an hour. Return what `run_schedule` must give for it."""
+    from pyesdb.worker import Tick
+
+    store = db.create_store("scheduled")
+    assert run_schedule(db) == []
+    (event,) = store.read_all(system=True)
+    due = datetime.fromisoformat(event.json()["due"])
+    return [due.isoformat(), str(Tick("hourly", store.id, due).effect_id("mail"))]
+
+
+def add_people(store: pyesdb.Store) -> None:
+    for name in "ada", "bob":
+        person = {"id": name, "email": f"{name}@example.org"}
+        store.append(f"customer-{name}", NewEvent("Registered", person))
+        store.append("invoices", NewEvent("Issued", person))
+
+
+def erase_ada(store: pyesdb.Store) -> None:
+    fields = [{"type": "Issued", "person": "id", "personal": {"email": ""}}]
+    result = store.erase_person("ada", streams=["customer-ada"], fields=fields, reason="golden")
+    assert (result.redacted, result.removed) == (1, 1)
+
+
+def list_emails(store: pyesdb.Store) -> list[str]:
+    """The addresses that remain of `add_people`, also in hidden events."""
+    events = store.read_all(select=select.event_type("Registered", "Issued"), hidden=True)
+    return [event.json()["email"] for event in events]
+
+
 def record_aggregate(base: Path) -> list[int]:
     """Add two events through `pyesdb.eventsourcing`, and return all versions."""
     from eventsourcing.persistence import StoredEvent
@@ -263,6 +312,8 @@ def list_imports() -> dict[str, Import]:
         f"{{n}},{{n}},s,T,{{n}},{{id}},{moment}\n",
     )
     created = "stream,type,id,data,created\n", "s,T,{id},{n},2021-03-04 12:00:00+00\n"
+    rows = [f"{n},s-{n},T,{n}\n" for n in (2, 1, 9, 4, 3, 8, 5, 7, 6)]
+    unsorted = "position,stream,type,data\n" + "".join(rows)
     columns = {"stream": "key", "data": "doc", "position": "n"}
     with pyesdb.open(":memory:") as db:
         db.store().append("s", [NewEvent("T", number) for number in range(9)])
@@ -280,6 +331,7 @@ def list_imports() -> dict[str, Import]:
         "created": growing("x.csv", *created),
         "equal-rows": interrupted("position,stream,type,time\n", f"{{n}},s,T,{moment}\n"),
         "message-db": interrupted(*message_db),
+        "unsorted": Import("dump", unsorted, unsorted),
         "later-dump": Import("dump", to_lines(*message_db, last=4), to_lines(*message_db, first=4)),
         "backslashes": interrupted("stream\ttype\tdata\n", "s\tApp\\Event\t{n}\n"),
         "columns": interrupted(
@@ -338,6 +390,10 @@ def write_and_die() -> None:
     add_stores(db)
     add_ledger(db)
     add_hall(db)
+    expected["tick"] = add_schedule(db)
+    add_people(people := db.create_store("people"))
+    db.backup_store("people", "people.backup")
+    erase_ada(people)
     operations.back_up(db, "backups")
     _consumer, expected["settled"] = leave_deliveries(store)
     operations.back_up(db, "backups")
@@ -346,7 +402,8 @@ def write_and_die() -> None:
     Path("exports").mkdir()
     for name, kind in EXPORTS.items():
         transfer.export_events(store, f"exports/{name}", format=kind)  # type: ignore[arg-type]
-    transfer.export_events(db.store("odd"), "exports/odd.jsonl")
+    for store_id in "odd", "ledger":
+        transfer.export_events(db.store(store_id), f"exports/{store_id}.jsonl")
     events = next(iter(store.read("bytes"))), next(iter(db.store("limited").read("s")))
     cursors = [event.cursor for event in events]
     Path("cursors.pickle").write_bytes(pickle.dumps(cursors))
@@ -378,7 +435,7 @@ def write_archive(archive: Path) -> None:
     """Call this before the process opens a database, because it forks."""
     if archive.exists():
         raise SystemExit(f"{archive.name} exists. A released fixture is never written again.")
-    with tempfile.TemporaryDirectory(dir="/tmp") as folder, chdir(folder):
+    with tempfile.TemporaryDirectory() as folder, chdir(folder):
         context = multiprocessing.get_context("fork")
         writer = context.Process(target=run_anonymously, args=[write_and_die])
         writer.start()

@@ -9,18 +9,23 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import StreamState, operations, select
+from pyesdb.api import requests
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.machine import erasures
 from pyesdb.engine.machine.effects import MARKS_FROM
 from pyesdb.engine.machine.removed_types import find_last_removed
 from pyesdb.engine.node.backups.events import read_state
+from pyesdb.engine.node.directory import is_marked_guarded
+from pyesdb.engine.node.erasure_audit import read_last_audited
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
+from pyesdb.model.erasures import PersonRule, describe_person
 from pyesdb.model.subscriptions import GENERATION
 from pyesdb.model.versions import ANY
 
 HERE = Path(__file__).parent
-UNRELEASED: list[int] = [7]
+UNRELEASED: list[int] = []
 """A format that may still change. Its last change writes its fixture, and empties this list."""
 STREAMS = ("order-1", "order-2", "order-3", "gone", "never-again", "log", "$events", "never")
 FEED = (900).to_bytes(16)
@@ -174,6 +179,53 @@ def records_of_format_7(db: pyesdb.Database) -> dict[str, Any]:
     return {**node_of(db).runtime("lasting").peek(read), "effect ids": effect_ids}
 
 
+def records_of_deploys(db: pyesdb.Database) -> dict[str, Any]:
+    """What format 7 records about the subscriptions and the schedule of the store `deployed`."""
+    meta = node_of(db).runtime("deployed").peek(lambda reader: dict(reader.all("meta")))
+    prefixes = "subscription ", "retired subscription ", "skipped events queued "
+    store = db.store("deployed")
+    ticks = store.read_all(select=select.event_type("$TickScheduled"), system=True)
+    return {
+        "subscriptions": {key: meta[key] for key in meta if key.startswith(prefixes)},
+        "visible ticks": [tick.json() for tick in ticks],
+        "without events": stream(store, "continued"),
+        "decided": stream(store, "decided"),
+    }
+
+
+def records_of_erasures(db: pyesdb.Database, store_id: str) -> dict[str, Any]:
+    """What format 7 records so that a restore can repeat a store's erasures."""
+
+    def read(reader: Reader) -> dict[str, Any]:
+        times = erasures.read_times(reader.all)
+        return {
+            "rows": to_builtins(reader.all("all_erasures")),
+            "last time": erasures.read_last_time(reader.all),
+            "erased events": erasures.count_erased_events(reader.all),
+            "types": {digest.hex(): to_builtins(times[digest]) for digest in times},
+            "has person": erasures.has_person_record(reader.all, "ada"),
+        }
+
+    return node_of(db).runtime(store_id).peek(read)
+
+
+def additions_of_format_7(db: pyesdb.Database) -> dict[str, Any]:
+    """The records of deploys and erasures, and what format 7 has added to the catalog."""
+    node = node_of(db)
+    record = node.catalog.get("set-back")
+    assert record is not None
+    audited = read_last_audited(node, "forgotten", [db.store("forgotten").info().incarnation])
+    return {
+        "deploys": records_of_deploys(db),
+        "erasures": {name: records_of_erasures(db, name) for name in ("forgotten", "set-back")},
+        "last audited erasure": audited,
+        "is replacement": record.is_replacement,
+        "relatives": [ancestor.is_relative for ancestor in record.continues],
+        "outlived": node.catalog.outlived_by_token(),
+        "guarded": is_marked_guarded(node.base),
+    }
+
+
 def _has_info(store: pyesdb.Store, name: str) -> bool:
     try:
         store.stream_info(name)
@@ -203,6 +255,7 @@ def look(base: Path) -> dict[str, Any]:
             "backups": backups(db),
             "records": records_of_format_6(db) if "aged" in stores else None,
             "effects": records_of_format_7(db) if "lasting" in stores else None,
+            "additions": additions_of_format_7(db) if "deployed" in stores else None,
             "tokens": tokens(db),
             "incarnations": {name: i.incarnation for name, i in db.list_stores().items()},
             "config": [config.description, list(config.tags), config.max_append_events,
@@ -218,6 +271,8 @@ def continued(base: Path) -> dict[str, Any]:
         "recovered": entry_of_version_5,
         "aged": entry_of_version_6,
         "lasting": entry_of_version_7,
+        "deployed": entry_of_deploys,
+        "forgotten": entry_of_erasures,
     }
     for path in sorted((base / "stores").glob("*/store.db")):
         applier = Applier(path, "os")
@@ -299,6 +354,38 @@ def entry_of_version_7(seq: int, clock: int) -> c.Entry:
     commands: list[c.Command] = [
         *(c.append_events(effect.bytes, [part]) for effect in EFFECTS.values()),
         delete,
-        replace(decision, loaded_part=0),
+        replace(decision, is_decision=True),
+    ]
+    return c.Entry(seq + 1, clock + 1, [replace(each, expires=clock + 1) for each in commands])
+
+
+def entry_of_deploys(seq: int, clock: int) -> c.Entry:
+    """Version 7: late workers queue skipped events and create a retired name again."""
+    ids = ((9000 + index).to_bytes(16) for index in range(6))
+    wider = select.event_type("Old", "New", "Newer").clauses
+    commands: list[c.Command] = [
+        c.with_digest(c.QueueSkipped, next(ids), 1 + GENERATION, (5, 6), True),
+        c.with_digest(c.WidenSubscription, next(ids), "renamed", wider),
+        c.with_digest(c.QueueSkipped, next(ids), 1 + GENERATION, (5, 6), True),
+        c.with_digest(c.QueueSkipped, next(ids), 1 + 2 * GENERATION, (5, 6, 7), True),
+        c.with_digest(c.RetireSubscription, next(ids), "narrow"),
+        replace(
+            requests.save_subscription("retired", select.everything, 0, True, {}), id=next(ids)
+        ),
+    ]
+    return c.Entry(seq + 1, clock + 1, [replace(each, expires=clock + 1) for each in commands])
+
+
+def entry_of_erasures(seq: int, clock: int) -> c.Entry:
+    """Version 7: further erasures, and a scavenge of only one of their streams."""
+    ids = ((9100 + index).to_bytes(16) for index in range(6))
+    person = describe_person("bob", ["order-2"], [PersonRule("Issued", "id", {"email": b'""'})])
+    commands: list[c.Command] = [
+        c.with_digest(c.ErasePerson, next(ids), ("order-2", "never"), person),
+        c.with_digest(c.DeleteStream, next(ids), "order-1", ANY),
+        c.with_digest(c.EraseDeleted, next(ids), tuple(range(1, 8))),
+        c.with_digest(c.RecoverStream, next(ids), "order-1", clock),
+        c.with_digest(c.Scavenge, next(ids), 0, 100, streams=("order-2",)),
+        c.with_digest(c.Scavenge, next(ids), 0, 100),
     ]
     return c.Entry(seq + 1, clock + 1, [replace(each, expires=clock + 1) for each in commands])

@@ -30,12 +30,21 @@ from pyesdb.engine.node import directory
 from pyesdb.engine.node.catalog import actor
 from pyesdb.engine.shipping import lineage
 from pyesdb.engine.sqlite import files
-from pyesdb.model.commands import Barrier, ClaimNew, EventKeys, event_key, with_digest, with_keys
+from pyesdb.model.commands import (
+    Barrier,
+    ClaimNew,
+    EventKeys,
+    QueueSkipped,
+    event_key,
+    with_digest,
+    with_keys,
+)
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.raw_ids import has_mark, with_mark
 from pyesdb.model.subscriptions import GENERATION
+from pyesdb.model.ticks import ScheduledTick, append_tick, to_series
 from pyesdb.runtime.telemetry.clock import set_source
-from tests.support.golden.files import write_archive
+from tests.support.golden.files import add_people, erase_ada, write_archive
 from tests.support.golden.look import (
     EFFECTS,
     FEED,
@@ -309,6 +318,87 @@ def stop_marks(db: pyesdb.Database, store: pyesdb.Store) -> None:
     assert all(records.values()), records
 
 
+def add_ticks(db: pyesdb.Database, store: pyesdb.Store) -> None:
+    """Append the ticks of a schedule to an empty store, whose limits must ignore them."""
+    db.update_store(store.id, max_count=1, max_events=2)
+    store.append("before-ticks", numbered(700, "A"))
+    for version in range(2):
+        tick = ScheduledTick(datetime(2030, 1, 1 + version, tzinfo=UTC), to_series("nightly"))
+        store._submit(append_tick("$schedule:nightly", version - 1, tick))
+    store.append("after-ticks", numbered(701, "A"))
+    db.update_store(store.id, max_count=None, max_events=None)
+
+
+def deploy(store: pyesdb.Store) -> None:
+    """Change subscriptions as workers do in a deploy. `renamed` skips the events 5 and 6."""
+    start = store.append("mail", numbered(710, "New")).position
+    assert start == 5
+    store.save_subscription("renamed", select.event_type("Old"), after=start)
+    store.append("mail", numbered(711, "New", "Newer", "Old"))
+    with store.consume("renamed") as consumer:
+        consumer.ack(consumer.get(30))
+    store._submit(requests.widen_subscription("renamed", select.event_type("Old", "New")))
+    store._submit(with_digest(QueueSkipped, uuid7_bytes(), 1 + GENERATION, (5, 6), True))
+    store.save_subscription("wide", select.event_type("Old", "New"))
+    store.reset_subscription("wide", after=6)
+    store.save_subscription("narrow", select.event_type("Old"), replaces="wide")
+    store.save_subscription("replaced", select.stream("never"))
+    store.save_subscription("retired", select.stream("never"), replaces="replaced")
+    store._submit(requests.retire_subscription("retired"))
+    store.append("history", numbered(720, "Before"))
+    store.save_subscription("recent", select.stream("history"))
+    store.append("history", numbered(721, "After", "Visible"))
+    store.truncate_stream("history", before_version=2)
+
+
+def add_stream_rules(store: pyesdb.Store) -> None:
+    """Begin a stream without an event, and send a decision after its stream was deleted."""
+    store.append_many([Append("continued", [], first_version=7)])
+    store.append("decided", numbered(730, "A"))
+    store.delete_stream("decided")
+    part = Append("decided", numbered(731, "B"), expected=0)
+    command = appending.append_many(store._place, [part], None, None, None)
+    with suppress(pyesdb.WrongExpectedVersion):
+        store._submit(replace(command, is_decision=True))
+    assert store.version("decided") is pyesdb.StreamState.NO_STREAM
+
+
+def erase(store: pyesdb.Store) -> None:
+    """Leave each kind of record of an erasure. The store must have the events of `add_people`."""
+    erase_ada(store)
+    store.append("archived", numbered(800, "Archived"))
+    store.delete_stream("archived")
+    store.scavenge(rewrite=True)
+
+
+def set_back(db: pyesdb.Database, store: pyesdb.Store) -> None:
+    """Restore a backup twice. The restores repeat an erasure, and the second finds a relative."""
+    add_people(store)
+    db.backup_store(store.id, "people.backup")
+    erase_ada(store)
+    for _ in range(2):
+        store = db.restore_backup("people.backup", replace=True)
+    fill(store)
+
+
+def add_stores_of_format_7(db: pyesdb.Database) -> None:
+    lasting = db.create_store("lasting")
+    add_effects(lasting)
+    keep_effects(db, lasting)
+    stop_marks(db, lasting)
+    fill(lasting)
+    deployed = db.create_store("deployed")
+    add_ticks(db, deployed)
+    deploy(deployed)
+    add_stream_rules(deployed)
+    fill(deployed)
+    forgotten = db.create_store("forgotten")
+    add_people(forgotten)
+    erase(forgotten)
+    fill(forgotten)
+    set_back(db, db.create_store("set-back"))
+
+
 def restore_from_source(db: pyesdb.Database) -> None:
     """Restore another database in two attempts, which gives `db` a lineage and a window."""
 
@@ -318,6 +408,9 @@ def restore_from_source(db: pyesdb.Database) -> None:
     with pyesdb.open(WORK / "source") as source:
         for store_id in "restored", "left":
             source.create_store(store_id).append("inherited", numbered(300, "A"))
+        source.create_store("departed")
+        operations.add_token(source, "outliving", stores=["departed"], may=["read"])
+        source.remove_store("departed")
         operations.ship(source, SOURCE_URL, window=timedelta(days=30))
     with suppress(KeyboardInterrupt):
         operations.restore_database(db, SOURCE_URL, on_store=interrupt)
@@ -375,11 +468,7 @@ def main() -> None:
             fill_aged(aged)
             skip_snapshot(aged)
             expire(db, aged)
-            lasting = db.create_store("lasting")
-            add_effects(lasting)
-            keep_effects(db, lasting)
-            stop_marks(db, lasting)
-            fill(lasting)
+            add_stores_of_format_7(db)
             add_tokens(db)
             db.create_store("removed").append("s", numbered(1, "A"))
             db.remove_store("removed")

@@ -63,7 +63,8 @@ def declare(writer: str, version: int = 0, *, fails: bool = False) -> Projection
 
 def append(store: pyesdb.Store, *numbers: int) -> None:
     for number in numbers:
-        store.append("s", [pyesdb.NewEvent("Counted", number), pyesdb.NewEvent("Ignored")])
+        counted = pyesdb.NewEvent("Counted", number, metadata={"by": "ada"})
+        store.append("s", [counted, pyesdb.NewEvent("Ignored")])
 
 
 def _has_package(name: str) -> bool:
@@ -135,6 +136,9 @@ def _fill(targets: dict[str, list[Any]]) -> None:
         stores = [db.create_store(store_id) for store_id in (*STORES["one"], *STORES["many"])]
         for store in stores:
             append(store, *range(PROJECTED))
+            if hasattr(store, "erase_person"):  # the checkpoint then has the time of this erasure
+                db.update_store(store.id, allow_redaction=True)
+                store.redact(1, metadata={"by": None}, reason="golden")
         project_all(fails=False)
         pending = range(PROJECTED, PROJECTED + PENDING)
         append(db.store(FAILED_STORE), *pending)

@@ -17,6 +17,7 @@ from pyesdb.engine.node import directory
 from pyesdb.engine.sqlite import files, formats
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.runtime.telemetry.clock import set_source
+from tests.support.golden.files import EMAILS_WITHOUT_ADA, list_emails
 from tests.support.golden.look import HERE, UNRELEASED, continued, look
 from tests.support.golden.make import append_keyed, append_with_context, numbered
 from tests.support.verify.tools import told
@@ -182,6 +183,36 @@ def test_a_retry_with_another_context_repeats_the_append_of_a_fixture(
         assert append_with_context(db, "recovered", "bob").duplicate
         (event,) = db.store("recovered").read("signed")
         assert (event.metadata["user"], event.metadata["tracestate"]) == ("ada", "user=ada")
+
+
+@pytest.mark.parametrize("golden", [number for number in FORMATS if number >= 7], indirect=True)
+def test_the_deploys_of_a_fixture_still_apply(golden: tuple[Path, dict[str, Any]]) -> None:
+    def drain(name: str) -> list[str]:
+        types: list[str] = []
+        with store.consume(name) as consumer:
+            while (event := consumer.get(0)) is not None:
+                types.append(event.type)
+                consumer.ack(event)
+        return types
+
+    with pyesdb.open(golden[0]) as db:
+        store = db.store("deployed")
+        assert drain("renamed") == ["New"]
+        assert drain("recent") == ["After", "Visible"]
+        for name in "retired", "replaced":
+            with pytest.raises(pyesdb.SubscriptionAlreadyExists):
+                store.save_subscription(name, pyesdb.select.everything, exist_ok=True)
+
+
+@pytest.mark.parametrize("golden", [number for number in FORMATS if number >= 7], indirect=True)
+def test_the_erasures_and_the_tokens_of_a_fixture_still_apply(
+    golden: tuple[Path, dict[str, Any]],
+) -> None:
+    with pyesdb.open(golden[0]) as db:
+        for name in "forgotten", "set-back":
+            assert list_emails(db.store(name)) == EMAILS_WITHOUT_ADA
+        with pytest.raises(pyesdb.ConflictError, match="token"):
+            db.create_store("departed")
 
 
 def test_new_commands_on_a_fixture_give_the_recorded_outcomes_and_hash_chain(

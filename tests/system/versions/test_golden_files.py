@@ -33,6 +33,7 @@ ARCHIVES = [
 FIRST = "1-0.1.0"
 WITHOUT_ENCRYPTION = "5-0.3.0", "6-0.5.0"
 """Encrypted files do not compress, so each format has only one."""
+SINCE_FORMAT_7 = [name for name in ARCHIVES if int(name.partition("-")[0]) >= 7]
 REENCODED = (f"files-{FIRST}", "cloudevents"), (f"files-{FIRST}", "rewritten")
 """Imports whose remaining events that release would have stored with other bytes."""
 
@@ -205,9 +206,49 @@ def test_the_backups_of_all_stores_are_whole(release: Release) -> None:
 @pytest.mark.parametrize("name", [*files.EXPORTS, "odd.jsonl"])
 def test_an_export_is_imported_whole(release: Release, name: str) -> None:
     expected = release.expected["stores"][name.partition(".")[0]]["visible"]
+    limits = None if name.endswith(".ce") else "keep"
     with pyesdb.open(":memory:") as db:
-        import_events(db.store(), release.folder / "exports" / name)
+        import_events(db.store(), release.folder / "exports" / name, limits=limits)
         assert describe_visible(db.store()) == expected
+
+
+@only(*SINCE_FORMAT_7)
+def test_an_export_keeps_the_versions_deletions_and_snapshots_of_streams(release: Release) -> None:
+    expected = release.expected["stores"]["default"]["streams"]
+    with pyesdb.open(":memory:") as db:
+        import_events(db.store(), release.folder / "exports/default.jsonl", limits="keep")
+        streams = {name: files.describe_stream(db.store().stream_info(name)) for name in expected}
+        assert streams.pop("tombstoned")[2] == "tombstoned"  # its last version is not imported
+        assert files.to_json(streams) == {name: expected[name] for name in streams}
+        import_events(db.create_store("ledger"), release.folder / "exports/ledger.jsonl")
+        assert files.book(db, 1) == 21
+
+
+@only(*SINCE_FORMAT_7)
+@pytest.mark.parametrize("source", ["directory", "backup"])
+def test_a_restore_repeats_the_erasure_of_a_person(release: Release, source: str) -> None:
+    """The records of the erasure come from the directory, or have passed through its backup."""
+    with release.open() if source == "directory" else pyesdb.open("new") as db:
+        if source == "backup":
+            db.restore_backup(max(release.copy("backups").glob("people/*")))
+        store = db.restore_backup(release.copy("people.backup"), replace=True)
+        assert files.list_emails(store) == files.EMAILS_WITHOUT_ADA
+        store = db.restore_backup("people.backup", replace=True, undo_erasures=True)
+        assert files.list_emails(store).count("ada@example.org") == 2
+        verify(db)
+
+
+@only(*SINCE_FORMAT_7)
+def test_a_worker_handles_the_pending_tick_of_a_schedule_once(release: Release) -> None:
+    with release.open() as db:
+        assert files.run_schedule(db) == [release.expected["tick"]]
+        assert files.run_schedule(db) == []
+
+
+@only(*SINCE_FORMAT_7)
+def test_a_purge_finds_a_selective_copy(release: Release) -> None:
+    with release.open() as db, pytest.raises(pyesdb.ConflictError, match="selected"):
+        db.remove_store("limited", purge=True)
 
 
 @pytest.mark.slow

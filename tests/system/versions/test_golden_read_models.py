@@ -21,7 +21,7 @@ from tests.support.projections.django_databases import django_connection
 from tests.support.projections.fixtures import postgres  # noqa: F401  (a fixture)
 
 RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in read_models.FOLDER.iterdir())
-WITH_VERSIONS, WITH_FAILURES, WITH_DJANGO = "0.2.0", "0.3.0", "0.5.0"
+WITH_VERSIONS, WITH_FAILURES, WITH_DJANGO, WITH_RECORDS = "0.2.0", "0.3.0", "0.5.0", "0.7.0"
 """The first releases that have them."""
 
 pytestmark = [
@@ -130,15 +130,24 @@ def test_a_worker_continues_the_read_model_of_many_stores(golden: Golden) -> Non
     golden.check_exact()
 
 
+def test_the_record_of_a_stopped_projection_holds_a_scavenge(golden: Golden) -> None:
+    store = golden.db.store("t-a")
+    store.delete_stream("s")
+    expected = ("tally",) if golden.release >= WITH_RECORDS else ()
+    assert store.scavenge().held_by_projections == expected
+
+
 @pytest.mark.slow
 def test_a_django_project_migrates_and_continues_the_read_model(golden: Golden) -> None:
     """A project that has no migrations of the app yet adopts the table of a worker."""
     library("django")
     golden.load("django" if golden.release >= WITH_DJANGO else "many")
     golden.check_behind()
+    query = "SELECT losses FROM pyesdb_checkpoint ORDER BY store"
+    losses = golden.execute(query) if golden.release >= WITH_RECORDS else [(None,), (None,)]
     with django_connection(golden.target) as connection:
         program = MIGRATE.format(connection.settings_dict, str(golden.folder / "data"))
         subprocess.run([sys.executable, "-c", program], check=True)
-        assert golden.execute("SELECT losses FROM pyesdb_checkpoint") == [(None,), (None,)]
+        assert golden.execute(query) == losses
         golden.run_worker(connection)
     golden.check_exact()
