@@ -25,7 +25,10 @@ FAILOVER_S = 7.0
 LAUNCHER = "nats-server"
 ELECTION_LOG = "elections.log"
 PERIOD_LOG = "periods.log"
-"""Each line has a time, an incarnation and the key of its stream. hasty_node.py writes it."""
+"""Each line has a time, an incarnation and the key of its stream. hasty_node.py writes it.
+
+While a store waits for its next stream, the key is `waking-ENTRY`.
+"""
 
 _CATALOG = 0
 _META_GROUP = "_meta_"
@@ -100,9 +103,9 @@ class Elections:
     def _count_for_store(self, store: str, pause: Pause) -> int:
         keys = self._list_streams(self._incarnations[store], pause)
         rounds = self._count_for_streams(keys, pause)
-        if len(keys) == 1:
+        if len(keys) == 1 and not keys[0].startswith("waking-"):
             return rounds
-        # The store woke, or moved to another stream. That needs the catalog and the servers' own
+        # The store wakes, or moves to another stream. That needs the catalog and the servers' own
         # group, which elect their leaders at the same time as the store's group.
         in_catalog = self._count_for_streams(self._list_streams(_CATALOG, pause), pause)
         return max(rounds, in_catalog, self._count_for_group(_META_GROUP, pause))

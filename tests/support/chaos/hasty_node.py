@@ -18,6 +18,7 @@ from pyesdb.cli.app import main
 from pyesdb.cluster.upkeep import log_scrubbing, rotation, truncation
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 from pyesdb.engine.node.cluster.log_records import LogRecords
+from pyesdb.engine.node.cluster.periods import StorePeriodSource
 
 
 def scrub_only(store: str) -> None:
@@ -37,19 +38,27 @@ def scrub_only(store: str) -> None:
 def observe(folder: Path) -> None:
     """nats-server does not know which store a stream has, and the catalog keeps no history."""
     os.environ["PYESDB_NATS_SERVER"] = str(folder / "nats-server")
-    refresh = LogRecords.refresh
+    refresh, wake = LogRecords.refresh, StorePeriodSource.open
     recorded: set[tuple[int, str]] = set()
+
+    def record(incarnation: int, key: str) -> None:
+        if (incarnation, key) not in recorded:
+            recorded.add((incarnation, key))
+            with (folder / "periods.log").open("a", encoding="utf-8") as log:
+                log.write(f"{time.monotonic():.3f} {incarnation} {key}\n")
+
+    def record_and_wake(self: StorePeriodSource, log: Any, after: int, on_done: Any) -> None:
+        record(self.runtime.incarnation, f"waking-{after}")
+        wake(self, log, after, on_done)
 
     def refresh_and_record(self: LogRecords) -> None:
         refresh(self)
         for incarnation in (0, *self.with_streams()):
             period = self.of(incarnation).current
-            if period and period.stream and (incarnation, period.stream) not in recorded:
-                recorded.add((incarnation, period.stream))
-                with (folder / "periods.log").open("a", encoding="utf-8") as log:
-                    log.write(f"{time.monotonic():.3f} {incarnation} {period.stream}\n")
+            if period and period.stream:
+                record(incarnation, period.stream)
 
-    LogRecords.refresh = refresh_and_record
+    LogRecords.refresh, StorePeriodSource.open = refresh_and_record, record_and_wake
 
 
 if __name__ == "__main__":

@@ -29,6 +29,8 @@ SPARES = 2
 """How many machines a run needs besides those of its members."""
 STEP_S = 3 * START_S
 """How long a step may take after its disturbance."""
+RECOVERY_S = 20.0
+"""How long every second step waits for the victims of earlier steps. The others do not wait."""
 _REMOVED = "was removed from the cluster"
 _TOO_OLD = "The catalog of this node is too old"
 Request = Callable[[pyesdb.Database], object]
@@ -47,6 +49,8 @@ class Change:
         self._departing: set[str] = set()
         """The nodes whose removal was requested."""
         self._disturbed: set[str] = set()
+        self._recovering: set[str] = set()
+        """The victims of earlier steps that have not been seen to recover."""
         self._starting: set[str] = set()
         """The nodes that were launched, and are not ready yet."""
         self._restarted: set[str] = set()
@@ -151,10 +155,9 @@ class Change:
         disturbance = draw(self.random, names, has_network=nodes.machines is not None)
         others = [name for name in names if name not in disturbance.victims]
         witness, stopped = self.random.choice(others), self.random.choice(others)
-        self._say(f"         {time.strftime('%X')} {title}: {disturbance}")
-        # A node that is dead, or still restarting, may share a log with the victim.
-        absent = self._down | (self._starting & self._restarted)
-        has_two_faults = any(map(nodes.is_launched, absent))
+        has_two_faults = not self._wait_for_recovery(self.random.choice([0, RECOVERY_S]))
+        second = ", as a second fault" * has_two_faults
+        self._say(f"         {time.strftime('%X')} {title}: {disturbance}{second}")
         with ThreadPoolExecutor(1) as pool:
             done: Future[None] = pool.submit(self._repeat, request)
             time.sleep(disturbance.delay)
@@ -168,8 +171,35 @@ class Change:
                 if done.done():
                     self._test_status(witness, stopped)
             self._disturbed = set()
+            self._recovering.update(disturbance.victims)
             self.wait(title, done.done)
             done.result()
+
+    def _wait_for_recovery(self, seconds: float) -> bool:
+        """Return whether each log can lose a node again. Otherwise writes may have to wait.
+
+        A node that is dead, restarting or catching up may share a log with the next victim. A log
+        that was created in its absence has no replica on it yet.
+        """
+        if any(map(self.nodes.is_launched, self._down)):
+            return False
+        end = time.monotonic() + seconds
+        self.wait("a recovery", lambda: time.monotonic() > end or self._has_recovered())
+        with suppress(*OUTAGES):
+            return self._has_recovered()
+        return False
+
+    def _has_recovered(self) -> bool:
+        if self._starting & self._restarted:
+            return False
+        if victims := self._recovering.intersection(self._running()):
+            if not all(map(self.nodes.is_ready, victims)):
+                return False
+            with pyesdb.open(self.nodes.address()) as db:
+                if any(store.problem for store in describe(db).stores):
+                    return False
+        self._recovering.clear()
+        return True
 
     def _repeat(self, request: Request | None) -> None:
         """Repeat a request while it is refused for a reason that passes, as an operator would."""
@@ -253,6 +283,7 @@ class Change:
         check_replicas({s.store_id: s.hosts for s in state.stores}, writes, self.nodes.data)
         self._wait_for_appends(f"without {stopped}, after all was well")
         self.start([stopped])
+        self._recovering.add(stopped)
         self.claims += 1
         return True
 

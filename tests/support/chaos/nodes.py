@@ -11,7 +11,9 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Generator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from http import HTTPStatus
+from http.client import HTTPConnection
 from itertools import product
 from pathlib import Path
 from signal import Signals
@@ -33,6 +35,7 @@ from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.stalled_disk import stalled_disk
 
 START_S = 60.0
+_READY_S = 2.0
 _ASK = "import sys; from urllib.request import urlopen; print(urlopen(sys.argv[1]).read().decode())"
 
 
@@ -181,6 +184,16 @@ class Nodes:
     def open(self, name: str) -> pyesdb.Database:
         """What one node has."""
         return pyesdb.open(self._url([name]))
+
+    def is_ready(self, name: str) -> bool:
+        """What a node tells a load balancer."""
+        member = self._cluster.places[name]
+        with closing(HTTPConnection(member.host, member.port, timeout=_READY_S)) as connection:
+            try:
+                connection.request("GET", "/health/ready")
+                return connection.getresponse().status == HTTPStatus.OK
+            except OSError:
+                return False
 
     def data(self, name: str) -> Path:
         """The directory of a node."""

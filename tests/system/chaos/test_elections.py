@@ -21,12 +21,14 @@ Request = tuple[float, str, int]
 """Its time, group and term."""
 
 
-def check(folder: Path, seconds: float, requests: list[Request], moved_at: float = 1000) -> None:
-    """Judge a pause from 100 on. At `moved_at`, the store moves to a shared stream."""
+def check(
+    folder: Path, seconds: float, requests: list[Request], moved_at: float = 1000, to: str = "m1r3"
+) -> None:
+    """Judge a pause from 100 on. At `moved_at`, the store moves, by default to a shared stream."""
     lines = [STREAM.format(key=key) for key in ("0", "7", "8", "m1r3")]
     lines += [REQUEST.format(at=at, group=group, term=term) for at, group, term in requests]
     (folder / ELECTION_LOG).write_text("".join(lines), "utf-8")
-    (folder / PERIOD_LOG).write_text(f"{moved_at} 7 m1r3\n2000 7 m1r3\n", "utf-8")
+    (folder / PERIOD_LOG).write_text(f"{moved_at} 7 {to}\n2000 7 m1r3\n", "utf-8")
     pauses = [Pause(("other",), 0, 1), Pause(("shop",), 100, 100 + seconds)]
     Elections(folder, {"shop": 7, "other": 8}).check(pauses)
 
@@ -73,6 +75,12 @@ def test_a_store_that_moves_may_wait_for_a_group_that_the_move_needs(
     tmp_path: Path, group: str
 ) -> None:
     check(tmp_path, 9, [(104, group, 2)], moved_at=108)
+
+
+def test_a_store_that_is_still_waking_may_wait_for_the_servers_group(tmp_path: Path) -> None:
+    check(tmp_path, 9, [(104, META, 2)], moved_at=50, to="waking-5")
+    with pytest.raises(Broken):
+        check(tmp_path, 9, [(104, META, 2)], moved_at=50)
 
 
 def test_simultaneous_elections_do_not_add_up(tmp_path: Path) -> None:
