@@ -262,6 +262,8 @@ class World:
         covered = [moment for moment in self.shipped if covers(window, moment.time)]
         moment = self.random.choice(covered or self.shipped[-1:])  # it ends at the last change
         self.db.remove_store(store_id)
+        self.record()  # the restore may first ship this state
+        self.clock.move(seconds=1)
         operations.restore_store(self.db, store_id, at=moment.time)
         then = moment.stores[store_id]
         texts = [REDACTED if text in self.redacted_at else text for text in then.texts]
