@@ -21,7 +21,7 @@ public class Scenario {
     var client = connect();
     var content = BodyPublishers.ofFile(backup.toPath());
     client.setRequestInterceptor(client.getRequestInterceptor().andThen(r -> r.PUT(content)));
-    new StoresApi(client).restoreBackup(store, backup, null, null, null, null);
+    new StoresApi(client).restoreBackup(store, backup, null, null, null, null, null, null);
   }
 
   public static void main(String[] arguments) throws Exception {
@@ -51,7 +51,7 @@ public class Scenario {
       var data = (Map<?, ?>) page.getEvents().get(0).getData();
       System.out.println("read " + page.getEvents().size() + " " + data.get("total"));
     }
-    File raw = reading.getEventData(restored, 1L, null, null, null);
+    File raw = reading.getEventData(restored, 1L, null, null, null, null);
     System.out.println(Files.readString(raw.toPath()));
     for (Object parameters : List.of(List.of("list"), Map.of("word", "map"))) {
       var sql = parameters instanceof List ? "select ?" : "select :word";

@@ -107,6 +107,7 @@ RULES = (
     "^A redaction (needs|has)|only one position|inside another replaced value",
     "^(An|The) erasure (needs|names)|has no event of the type",
     "^Pass both person and personal|^person must be the path|^The person's id ",
+    "^with_copies applies only to a purge|^Specify undo_erasures or undo_erasure_of",
     # The phase "coverage" ignores the documented pattern of these headers.
     "^The header '(Last-Event-ID|If-Match)' is invalid: .* does not match",
     # A CloudEvent may have any subject, unless that becomes its stream.
