@@ -4,6 +4,7 @@ import json
 from collections import Counter
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
+from math import inf
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -27,6 +28,7 @@ from pyesdb.testing import FrozenClock, frozen_clock
 from pyesdb.transfer import SourceConflict, copy_events, import_tenants
 from pyesdb.worker import ScheduleStatus, Tick, Worker, scan
 from pyesdb.worker.consumers import turns
+from pyesdb.worker.consumers.polling import Poller
 from pyesdb.worker.jobs.stores import TenantStores
 from pyesdb.worker.schedules import Recurrence
 from tests.support.cluster.served import Served
@@ -240,10 +242,51 @@ def test_a_replay_just_after_an_empty_poll_repeats_no_tick(
         return read_version(recurrence, store)
 
     monkeypatch.setattr(Recurrence, "read_version", prepare_replay)
+    store.append("wakes-the-worker", NewEvent("E"))
     with local.running(ticks.declare(max_retries=0, on_poison="park_stream")):
-        store.append("wakes-the-worker", NewEvent("E"))
         local.until(lambda: any(tick.due.day == 3 for tick in ticks))
     assert [tick.due.day for tick in ticks] == [1, 2, 3]
+
+
+def test_a_discard_just_before_an_empty_poll_does_not_end_a_schedule(
+    local: Harness, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ticks, store = start(local)
+    clock.set(january(1))
+    with store.consume("billing") as consumer:  # the tick has no successor yet
+        consumer.nack(consumer.get(timeout=60), "park")
+    store.append("wakes-the-worker", NewEvent("E"))
+    read_version, poll = Recurrence.read_version, Poller._poll
+
+    def discard_and_poll(poller: Poller, job: Any, **options: Any) -> Any:
+        if store.discard_parked("billing"):
+            until(lambda: job.must_poll)  # the poll consumes this notice
+        return poll(poller, job, **options)
+
+    def prepare_discard(recurrence: Recurrence, store: Any) -> Any:
+        monkeypatch.setattr(Poller, "_poll", discard_and_poll)
+        return read_version(recurrence, store)
+
+    monkeypatch.setattr(Recurrence, "read_version", prepare_discard)
+    with local.running(ticks.declare(on_poison="park_stream")):
+        local.until(lambda: store.subscription_info("billing").next_deferred == january(2))
+
+
+def test_a_tick_that_another_worker_has_just_claimed_is_not_appended_again(
+    local: Harness, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ticks, _ = start(local)
+    poll, lost_polls = Poller._poll, [inf, inf]
+
+    async def lose_claim(poller: Poller, job: Any, **options: Any) -> float:
+        wait_s = await poll(poller, job, **options)
+        return lost_polls.pop() if lost_polls else wait_s
+
+    monkeypatch.setattr(Poller, "_poll", lose_claim)
+    assert ticks.run(max_retries=1) == []
+    assert not lost_polls
+    clock.set(january(1))
+    assert ticks.run() == [1]
 
 
 def test_a_failing_tick_holds_the_later_ones_back(local: Harness, clock: FrozenClock) -> None:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import nullcontext, suppress
+from functools import partial
 from itertools import cycle
 from random import Random
 from signal import SIGKILL
@@ -32,6 +33,7 @@ STEP_S = 3 * START_S
 RECOVERY_S = 20.0
 """How long every second step waits for the victims of earlier steps. The others do not wait."""
 _REMOVED = "was removed from the cluster"
+_MOVING = "its log is moving"
 _TOO_OLD = "The catalog of this node is too old"
 Request = Callable[[pyesdb.Database], object]
 
@@ -155,7 +157,8 @@ class Change:
         disturbance = draw(self.random, names, has_network=nodes.machines is not None)
         others = [name for name in names if name not in disturbance.victims]
         witness, stopped = self.random.choice(others), self.random.choice(others)
-        has_two_faults = not self._wait_for_recovery(self.random.choice([0, RECOVERY_S]))
+        patience_s = self.random.choice([0, RECOVERY_S])
+        has_two_faults = not self._wait_for_recovery(patience_s, disturbance.victims)
         second = ", as a second fault" * has_two_faults
         self._say(f"         {time.strftime('%X')} {title}: {disturbance}{second}")
         with ThreadPoolExecutor(1) as pool:
@@ -175,30 +178,31 @@ class Change:
             self.wait(title, done.done)
             done.result()
 
-    def _wait_for_recovery(self, seconds: float) -> bool:
-        """Return whether each log can lose a node again. Otherwise writes may have to wait.
+    def _wait_for_recovery(self, seconds: float, victims: Collection[str]) -> bool:
+        """Return whether each log can lose the next victims. Otherwise writes may have to wait.
 
-        A node that is dead, restarting or catching up may share a log with the next victim. A log
-        that was created in its absence has no replica on it yet.
+        A node that is dead, restarting or catching up may share a log with them. A log that was
+        created in its absence has no replica on it yet.
         """
         if any(map(self.nodes.is_launched, self._down)):
             return False
-        end = time.monotonic() + seconds
-        self.wait("a recovery", lambda: time.monotonic() > end or self._has_recovered())
+        end, has_recovered = time.monotonic() + seconds, partial(self._has_recovered, victims)
+        self.wait("a recovery", lambda: time.monotonic() > end or has_recovered())
         with suppress(*OUTAGES):
-            return self._has_recovered()
+            return has_recovered()
         return False
 
-    def _has_recovered(self) -> bool:
+    def _has_recovered(self, next_victims: Collection[str]) -> bool:
         if self._starting & self._restarted:
             return False
-        if victims := self._recovering.intersection(self._running()):
-            if not all(map(self.nodes.is_ready, victims)):
+        if names := self._recovering.intersection(self._running()).difference(next_victims):
+            if not all(map(self.nodes.is_ready, names)):
                 return False
             with pyesdb.open(self.nodes.address()) as db:
-                if any(store.problem for store in describe(db).stores):
-                    return False
-        self._recovering.clear()
+                problems = [store.problem for store in describe(db).stores]
+            if any(problem and _MOVING not in problem for problem in problems):
+                return False
+        self._recovering -= names
         return True
 
     def _repeat(self, request: Request | None) -> None:
