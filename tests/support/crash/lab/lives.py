@@ -175,7 +175,9 @@ class LivesCheck:
                     trash.discard(incarnation)
                     live = incarnation
                 case "StoreErased":
-                    legal = incarnation in trash
+                    # Each purge is recorded, also if its store has already left the trash.
+                    is_late_purge = event.json().get("purged") and incarnation in self._erased
+                    legal = incarnation in trash or is_late_purge
                     trash.discard(incarnation)
                     self._erased.add(incarnation)
                 case _:
