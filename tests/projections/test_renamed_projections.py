@@ -68,6 +68,23 @@ def test_a_second_owner_is_refused(kit: Kit, way: str) -> None:
     assert (kit.status(old).error, kit.rows("SELECT n FROM totals")) == (None, [(4,)])
 
 
+@pytest.mark.parametrize("later", [{"replaces": None}, {"name": "newest", "replaces": "new"}])
+def test_a_store_that_was_empty_during_a_rename_is_served_later(lite: Kit, later: Any) -> None:
+    create(lite, TOTALS)
+    place(lite, store_ids="s2")
+    for version in 1, 2:  # the rebuild makes the old name an owner of the empty store's rows
+        old = declare_totals(lite, "old", version=version)
+        assert work(lite, old) == []
+    assert work(lite, declare_totals(lite, "new")) == []
+    current = declare_totals(lite, **{"name": "new"} | later)
+    assert work(lite, current) == []
+    place(lite, store_ids="s")
+    assert work(lite, current) == []
+    with pytest.raises(pyesdb.ConflictError, match="has stopped"):
+        lite.catch_up(old)
+    assert lite.rows("SELECT n FROM totals") == [(2,), (2,)]
+
+
 def test_a_worker_cannot_have_both_names(lite: Kit) -> None:
     with pytest.raises(pyesdb.RequestError, match="remove 'old' from the worker"):
         work(lite, declare_totals(lite, "old"), declare_totals(lite, "new"))

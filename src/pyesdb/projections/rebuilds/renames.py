@@ -1,20 +1,39 @@
 """Ends the names that a projection `replaces`, for one store, in the open transaction."""
 
+from collections.abc import Sequence
+
 from pyesdb.projections.checkpoints.checkpoint import REBUILD_PREFIX, Checkpoint, CheckpointRow
 from pyesdb.projections.checkpoints.failures import KnownFailure
 from pyesdb.projections.declaration import BaseProjection
-from pyesdb.projections.read_models.marker import Listing, Marker
+from pyesdb.projections.read_models.marker import Listing, Listings, Marker
 from pyesdb.projections.transactions.successors import describe_stop, find_successor
 
 
-async def stop_replaced(declared: BaseProjection, own: Checkpoint) -> dict[str, CheckpointRow]:
+def list_earlier_names(name: str, listings: Listings) -> list[str]:
+    """Return the names that were renamed to `name`, directly or in several steps.
+
+    A store is renamed with its first batch, so an empty store may have missed these renames.
+    """
+    names = [name]
+    for newer in names:
+        names += [old for old in listings if listings[old].successor == newer and old not in names]
+    return names[1:]
+
+
+async def stop_replaced(
+    declared: BaseProjection, own: Checkpoint, earlier_names: Sequence[str] = ()
+) -> dict[str, CheckpointRow]:
     """Stop the old names, which would count each event again. Returns their previous rows."""
-    rows = await own.read_unstopped(declared.replaces, lock=True)  # this waits for their batches
+    names = list(dict.fromkeys([*declared.replaces, *earlier_names]))
+    rows = await own.read_unstopped(names, lock=True)  # this waits for their batches
     listings = await Marker(own.model).read() if rows else {}
     for name, row in list(rows.items()):
         listing = listings.get(name, Listing())
         has_returned = listing.successor and row.release.version > listing.replaced_version
         is_newer = has_returned or find_successor(declared, listings) == name
+        if is_newer and name not in declared.replaces:
+            del rows[name]  # only `replaces` stops a name that is in use again
+            continue
         if is_newer and row.is_new and declared.is_unattended:
             del rows[name]  # that name goes back, and is about to stop this one
             continue
