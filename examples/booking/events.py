@@ -75,7 +75,9 @@ def tag_course(event: CourseEvent) -> list[str]:
 
 types = EventTypes()
 types.add(CustomerRegistered)
-for event_class in CourseScheduled, PlaceReserved, WaitingListJoined, PlaceReleased:
-    types.add(event_class, tags=tag_course)
-for event_class in PlacePaid, PaymentRejected:
-    types.add(event_class, tags=tag_course, person="customer", personal={"payer": ""})
+types.add(CourseScheduled, tags=tag_course)
+types.add(PlaceReserved, tags=tag_course)
+types.add(WaitingListJoined, tags=tag_course)
+types.add(PlaceReleased, tags=tag_course)
+types.add(PlacePaid, tags=tag_course, person="customer", personal={"payer": ""})
+types.add(PaymentRejected, tags=tag_course, person="customer", personal={"payer": ""})

@@ -28,7 +28,8 @@ app = FastAPI(title="Climbing halls", lifespan=lifespan)
 
 def hall_store(request: Request, hall: str) -> pyesdb.Store:
     """Return the store of the hall in the request's path."""
-    return request.app.state.db.store(f"hall-{hall}")
+    db: pyesdb.Database = request.app.state.db
+    return db.store(f"hall-{hall}")
 
 
 Hall = Annotated[pyesdb.Store, Depends(hall_store)]
