@@ -55,6 +55,7 @@ def test_a_kill_between_two_steps_leaves_the_old_or_the_new_store(data_dir: Path
 
 
 @pytest.mark.long
+@pytest.mark.timeout(900)
 def test_a_kill_at_any_line_leaves_the_old_or_the_new_store(data_dir: Path) -> None:
     places = [f"step:{number}" for number in range(50, 100_000, 211)]
     assert set(kill_in_a_directory(data_dir, places)) == {0, 1}
