@@ -167,6 +167,8 @@ def test_a_rebuild_includes_an_event_that_follows_its_summary(
         await remove_rows(guard)
 
     monkeypatch.setattr(RebuildGuard, "remove_rows", append_once)
+    # A watch that has just started also reports the files that this process has just written.
+    monkeypatch.setattr(CommitDetector, "iter_changed", lambda *_: iter(()))
     worker = projecting(local, 2)
     run_until_quiet(local, worker)
     assert (has_summary, worker.behind("counts")) == ([True, False], [])
