@@ -85,6 +85,22 @@ def test_a_store_that_was_empty_during_a_rename_is_served_later(lite: Kit, later
     assert lite.rows("SELECT n FROM totals") == [(2,), (2,)]
 
 
+def test_a_rebuild_does_not_stop_an_old_name_that_is_in_use_again(lite: Kit) -> None:
+    def declare_new(**options: Any) -> Any:
+        projection = declare(lite, COUNT.replace("totals", "other"), name="new", **options)
+        projection.owns("other", store="shop")
+        return projection
+
+    old = declare_totals(lite, "old")
+    create(lite, TOTALS, TOTALS.replace("totals", "other"))
+    place(lite, old, store_ids="s")
+    assert work(lite, declare_new(replaces="old")) == []
+    old.rebuild(lite.store, lite.target)
+    assert work(lite, declare_new(version=1)) == []
+    place(lite, old, store_ids="s")
+    assert lite.rows("SELECT n FROM totals") == [(4,)]
+
+
 def test_a_worker_cannot_have_both_names(lite: Kit) -> None:
     with pytest.raises(pyesdb.RequestError, match="remove 'old' from the worker"):
         work(lite, declare_totals(lite, "old"), declare_totals(lite, "new"))

@@ -248,8 +248,9 @@ def test_a_replay_just_after_an_empty_poll_repeats_no_tick(
     assert [tick.due.day for tick in ticks] == [1, 2, 3]
 
 
+@pytest.mark.parametrize("until_idle", [False, True])
 def test_a_discard_just_before_an_empty_poll_does_not_end_a_schedule(
-    local: Harness, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch
+    local: Harness, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch, *, until_idle: bool
 ) -> None:
     ticks, store = start(local)
     clock.set(january(1))
@@ -259,7 +260,7 @@ def test_a_discard_just_before_an_empty_poll_does_not_end_a_schedule(
     read_version, poll = Recurrence.read_version, Poller._poll
 
     def discard_and_poll(poller: Poller, job: Any, **options: Any) -> Any:
-        if store.discard_parked("billing"):
+        if store.discard_parked("billing") and not until_idle:
             until(lambda: job.must_poll)  # the poll consumes this notice
         return poll(poller, job, **options)
 
@@ -268,6 +269,9 @@ def test_a_discard_just_before_an_empty_poll_does_not_end_a_schedule(
         return read_version(recurrence, store)
 
     monkeypatch.setattr(Recurrence, "read_version", prepare_discard)
+    if until_idle:
+        assert ticks.run(on_poison="park_stream") == [1]
+        return
     with local.running(ticks.declare(on_poison="park_stream")):
         local.until(lambda: store.subscription_info("billing").next_deferred == january(2))
 

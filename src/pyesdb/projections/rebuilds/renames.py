@@ -10,14 +10,15 @@ from pyesdb.projections.transactions.successors import describe_stop, find_succe
 
 
 def list_earlier_names(name: str, listings: Listings) -> list[str]:
-    """Return the names that were renamed to `name`, directly or in several steps.
+    """Return the owners of its tables that were renamed to `name`, also in several steps.
 
     A store is renamed with its first batch, so an empty store may have missed these renames.
     """
     names = [name]
     for newer in names:
         names += [old for old in listings if listings[old].successor == newer and old not in names]
-    return names[1:]
+    owned = listings.get(name, Listing()).owned
+    return [old for old in names[1:] if listings[old].owned & owned]
 
 
 async def stop_replaced(
@@ -31,7 +32,7 @@ async def stop_replaced(
         listing = listings.get(name, Listing())
         has_returned = listing.successor and row.release.version > listing.replaced_version
         is_newer = has_returned or find_successor(declared, listings) == name
-        if is_newer and name not in declared.replaces:
+        if (is_newer or row.position) and name not in declared.replaces:
             del rows[name]  # only `replaces` stops a name that is in use again
             continue
         if is_newer and row.is_new and declared.is_unattended:
