@@ -1,5 +1,6 @@
 """A caller deep in recursion runs out of stack in a call: it alone is told, nobody hangs."""
 
+import gc
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -40,10 +41,13 @@ def test_a_recursion_error_at_any_point_of_an_append_corrupts_nothing(data_dir: 
         append("warm")
         for left in DEPTHS:
             room = sys.getrecursionlimit() - depth() - left
+            gc.disable()  # the finalizers of other tests' garbage would run out of stack, too
             try:
                 deep(room, lambda left=left: append(f"deep-{left}"))
             except RecursionError, pyesdb.PyesdbError:
                 ended += 1
+            finally:
+                gc.enable()
             for other in [pool.submit(append, f"other-{left}-{n}") for n in range(2)]:
                 other.result(60)
         assert 0 < ended < len(DEPTHS)
