@@ -14,6 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb.projections.many_stores import model_cache
+from pyesdb.projections.many_stores.open_model import OpenModel
+from pyesdb.runtime.concurrency.blocking import finish
 from tests.support.projections.kits import LONGEST_S
 from tests.support.projections.turns import POSTGRES, SHARED, Turns, Workers, on
 from tests.support.waiting import until
@@ -189,6 +191,16 @@ def test_a_connection_that_was_lost_while_idle_fails_no_store(workers: Workers) 
     kit.rows(f"SELECT pg_terminate_backend(pid, 60000) FROM {others}")
     worker.finish(worker.append("a", 1), worker.append("b", 1))
     assert (kit.totals(), worker.batches.count) == (dict.fromkeys("ab", (1, 1)), 1)
+
+
+@on("postgres")
+def test_a_rebuild_does_not_borrow_a_lost_connection(workers: Workers) -> None:
+    opened = OpenModel(workers.kit.url, is_async=False)
+    first = finish(opened.lend("totals", "a"))
+    assert finish(opened.lend("totals", "a")) is first
+    workers.kit.rows(f"SELECT pg_terminate_backend({first.info.backend_pid}, 60000)")
+    assert finish(opened.lend("totals", "a")).execute("SELECT 2").fetchone() == (2,)
+    finish(opened.close())
 
 
 def test_a_read_model_that_cannot_be_opened_fails_all_stores_at_once(workers: Workers) -> None:
