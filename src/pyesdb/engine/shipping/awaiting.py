@@ -3,30 +3,30 @@
 import math
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 from pyesdb.engine.node.backups import journals
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping import control
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.report import read_report
-from pyesdb.engine.shipping.shipper import Shipper
+from pyesdb.engine.shipping.shipper import ExtraShipperRefused, Shipper
 from pyesdb.engine.shipping.view import BucketView
-from pyesdb.model.errors import InvalidConfig
 
 _POLL_S = 0.5
 
 
-def ensure_shipper(node: Node, stack: ExitStack) -> None:
-    """Be the shipper of a directory that has a bucket and no shipper, until `stack` closes."""
+def ensure_shipper(node: Node, stack: ExitStack) -> Shipper | None:
+    """Be the shipper of a directory that has a bucket and no shipper, until `stack` closes.
+
+    Returns the shipper that it has started, if any.
+    """
     url = control.bucket_url(node)
-    if not url or node.replication is not None or journals.has_shipper(node):
-        return
-    try:
-        stack.enter_context(closing(Shipper(node, url, is_extra=True)))
-    except InvalidConfig:
-        if not journals.has_shipper(node):  # else another process has just started one
-            raise
+    if not url or node.replication is not None or node.read_only or journals.has_shipper(node):
+        return None
+    with suppress(ExtraShipperRefused):  # another one has just started
+        return stack.enter_context(closing(Shipper(node, url, is_extra=True)))
+    return None
 
 
 def wait_for_entry(

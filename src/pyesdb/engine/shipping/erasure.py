@@ -8,7 +8,7 @@ import os
 import shlex
 import time
 from collections.abc import Collection
-from contextlib import closing, suppress
+from contextlib import ExitStack, suppress
 from math import inf
 from pathlib import Path
 
@@ -17,14 +17,13 @@ from pyesdb.engine.node.backups.events import append_event, read_state
 from pyesdb.engine.node.catalog import shipping
 from pyesdb.engine.node.lifecycle.handlers import RequestContext
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.shipping import control, folding, lineage, objects, relatives
+from pyesdb.engine.shipping import awaiting, control, folding, lineage, objects, relatives
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.history import PURGED, Change
 from pyesdb.engine.shipping.probe import probe
 from pyesdb.engine.shipping.replay import SCRATCH_PREFIX
 from pyesdb.engine.shipping.report import FOLD
 from pyesdb.engine.shipping.requests import list_erasures, list_windows
-from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.shipping.windows import FOREVER_US
 from pyesdb.engine.sqlite.errors import map_errors
@@ -133,22 +132,31 @@ def _wait_for_erasures(
     end, uploads = time.monotonic() + (limit_s or inf), _UploadWatch(node, erasures)
     folder = control.current_folder(node)
     view = BucketView(open_bucket(folder.url, folder.database))
-    if journals.has_shipper(node):
+    has_shipped = _ship_if_no_shipper(node)
+    if not has_shipped:
         journals.flush(node, max(erasures))
-    elif not (node.replication or node.read_only):
-        with closing(Shipper(node, folder.url, is_extra=True)) as shipper, suppress(Unavailable):
-            shipper.ship()
-        deadline = -inf
     while not folding.has_erased(view.refresh(), erasures):
         now = time.monotonic()
         if limit_s and uploads.is_advancing():
             deadline = now + ERASURE_WAIT_S
-        if now >= min(deadline, end):
+        if has_shipped or now >= min(deadline, end):
             return False
         if context.on_progress is not None:
             context.on_progress(uploads.percent, 100)  # raises an error if the server stops
         time.sleep(_POLL_S)
+        has_shipped = _ship_if_no_shipper(node)  # the shipper may have stopped
     return True
+
+
+def _ship_if_no_shipper(node: Node) -> bool:
+    """Returns whether this call was the shipper. The bucket shows whether that has succeeded."""
+    with ExitStack() as stack:
+        shipper = awaiting.ensure_shipper(node, stack)
+        if shipper is None:
+            return False
+        with suppress(Unavailable):
+            shipper.ship()
+        return True
 
 
 def list_obstacles(node: Node, store_id: str) -> list[str]:

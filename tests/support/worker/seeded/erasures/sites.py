@@ -84,6 +84,12 @@ class DirectorySite(Site):
     def _to_worker_variables(self) -> dict[str, str]:
         return {"PYESDB_DATA_DIR": "data", "PYESDB_CONFIG": str(self.config)}
 
+    def wait_until_shipped(self) -> None:
+        try:
+            super().wait_until_shipped()
+        finally:
+            self._shipper.check_running()  # its log explains a failed wait
+
     def kill_and_restart(self, random: Random) -> None:
         del random
         self._shipper.check_running()
