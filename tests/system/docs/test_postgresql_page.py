@@ -9,7 +9,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +23,7 @@ from pyesdb.worker import Worker
 from tests.support.cluster.fixtures import cluster, program
 from tests.support.options import chosen
 from tests.support.projections.fixtures import Server, postgres
-from tests.support.waiting import until
+from tests.support.worker.seeded.losses.server import wait_until_shipped
 
 __all__ = ["cluster", "postgres", "program"]
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600 + chosen.rows // 200)]
@@ -145,17 +144,9 @@ def shop(postgres: Server, tmp_path: Path) -> Iterator[Shop]:
 
 
 def check_backup(shop: Shop, db: pyesdb.Database, bucket: str) -> None:
-    def restore(store_id: str) -> bool:
-        """Restore a store, and return whether its last event has reached the bucket."""
-        restored.remove_store(store_id, missing_ok=True, purge=True)
-        operations.restore_store(restored, store_id, url=bucket)
-        return restored.store(store_id).stats().events == db.store(store_id).stats().events
-
-    ids = set(db.list_stores()) - {"default"}
-    until(lambda: ids <= {w.store_id for w in operations.backup_windows(bucket) if w.since})
     with pyesdb.open(shop.folder / "restored", durability="os") as restored:
-        for store_id in ids:
-            until(partial(restore, store_id))
+        for store_id in set(db.list_stores()) - {"default"}:
+            operations.restore_store(restored, store_id, url=bucket)
         shop.compare(restored)
 
 
@@ -197,6 +188,7 @@ def test_the_table_moves_into_a_cluster(shop: Shop, cluster: Any, tmp_path: Path
         with pyesdb.open(cluster.url(name), timeout=60) as db:
             shop.compare(db)
     with pyesdb.open(cluster.address("abc"), timeout=60) as db:
+        wait_until_shipped(db, [cluster.folder / name for name in cluster.members])
         check_backup(shop, db, bucket)
         check_consumer(db)
 
