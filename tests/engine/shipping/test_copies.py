@@ -48,6 +48,21 @@ def test_a_copied_directory_erases_nothing_in_the_bucket_and_warns(
     assert site.restored("acme") == ["needle"]
 
 
+def test_a_restore_in_a_copied_directory_ships_nothing(site: Site, copy: pyesdb.Database) -> None:
+    before = files_in(site.bucket)
+    site.clock.move(seconds=10)
+    copy.store("acme").append("s", NewEvent("E", b"of the copy"))
+    site.clock.move(seconds=10)
+    operations.restore_store(copy, "acme", at=site.clock.now, as_="past")
+    assert texts_in(copy.store("past")) == ["needle"]
+    with pytest.raises(pyesdb.RequestError, match="could undo too much"):
+        operations.restore_store(copy, "acme", at=site.clock.now, replace=True)
+    assert files_in(site.bucket) == before
+    site.write("acme", "of the original", ship=False)
+    operations.ship(site.db, site.url)
+    assert site.restored("acme") == ["needle", "of the original"]
+
+
 def test_the_original_directory_can_erase_backups_without_a_shipper_until_a_reboot(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

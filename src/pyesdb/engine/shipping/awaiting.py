@@ -24,6 +24,8 @@ def ensure_shipper(node: Node, stack: ExitStack) -> Shipper | None:
     url = control.bucket_url(node)
     if not url or node.replication is not None or node.read_only or journals.has_shipper(node):
         return None
+    if control.may_be_copy(node):  # its first pack would stop the original's backup
+        return None
     with suppress(ExtraShipperRefused):  # another one has just started
         return stack.enter_context(closing(Shipper(node, url, is_extra=True)))
     return None
