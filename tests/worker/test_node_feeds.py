@@ -18,6 +18,7 @@ from pyesdb.engine.node.watching.feed import Rights
 from pyesdb.model import commands as c
 from pyesdb.model.calls.administration import Pull
 from pyesdb.model.calls.feeds import Credit, FedSubscription, FeedRequest, Pulled, Settlement
+from pyesdb.server.calls.merged_feed import divide
 from pyesdb.wire import codec
 from tests.support.scale.tools import rests, runtime_of
 from tests.support.waiting import equals, until
@@ -38,13 +39,16 @@ def db(monkeypatch: pytest.MonkeyPatch) -> Iterator[pyesdb.Database]:
 class FakeWorker:
     """A worker with one consumer, and a projection of the type P."""
 
-    def __init__(self, db: pyesdb.Database, token: str = "a", **rights: Any) -> None:
+    def __init__(
+        self, db: pyesdb.Database, token: str = "a", *, feed_count: int = 1, **rights: Any
+    ) -> None:
         self.consumer, self.credit, self.notices = os.urandom(16), Credit(100, 100), 0
         rights = {"may_read": lambda _: True, "may_write": lambda _: True, **rights}
         self.client = feeds.FeedClient(node_of(db).feeds, lambda: Rights(token, **rights))
         self.client.notify = lambda: setattr(self, "notices", self.notices + 1)
         opens = FeedRequest("t-", (), b"", b"", frozenset({"P"}))
-        self.first_report = self.pull(opens=opens).report
+        first, *_ = divide(Pull(self.consumer, [], opens), feed_count, lambda _: 0)
+        self.first_report = self.pull(opens=first.opens).report
         self.pull(
             subscriptions=[
                 FedSubscription(id_, db.store(id_).info().incarnation, 0, 1, 0, True, True)
@@ -175,6 +179,19 @@ def test_a_full_queue_reports_changed_stores_without_their_events(
         write(db, store_id, "E", "P")
     pulled = worker.pull()
     assert (len(pulled.commits), named(pulled), in_flight(db, "t-2")) == (1, ["t-2"], 0)
+
+
+@pytest.mark.parametrize(("feed_count", "queued"), [(1, 4), (2, 2), (4, 1)])
+def test_the_parts_of_a_divided_feed_share_the_limit_of_the_queue(
+    db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch, feed_count: int, queued: int
+) -> None:
+    """The worker gets all parts in one answer."""
+    monkeypatch.setattr(feed_module, "QUEUE_BYTES_MAX", 40_000)
+    worker = FakeWorker(db, feed_count=feed_count)
+    for store_id in STORES:
+        db.store(store_id).append("s", NewEvent("E", bytes(10_000)))
+    pulled = worker.pull()
+    assert (len(claimed(pulled)), named(pulled)) == (queued, STORES[queued:])
 
 
 @pytest.mark.parametrize("change", ["redact", "delete", "reset"])

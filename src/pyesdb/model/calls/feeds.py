@@ -55,6 +55,8 @@ class FeedRequest(msgspec.Struct, frozen=True):
     """Workers send True, because a node of 0.6.0 divides no other feed among the nodes."""
     nodes: Annotated[tuple[_Name, ...], Meta(max_length=1_000)] = ()
     """Between nodes: the nodes that divide the feed. Each feeds the stores that rank it first."""
+    parts: Annotated[int, Meta(ge=1, le=1_000)] = 1
+    """Between nodes or processes: how many of them divide the feed."""
 
 
 class Credit(msgspec.Struct, frozen=True, array_like=True, gc=False):

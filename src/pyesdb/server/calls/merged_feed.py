@@ -124,6 +124,8 @@ async def ask_remote[T](connection: RemoteConnection, request: Request[T], timeo
 
 def divide(request: Pull, count: int, find_owner: Callable[[str], int]) -> list[Pull]:
     """Return a request for each of `count` feeds. `find_owner` returns a store's feed."""
+    if request.opens is not None:
+        request = replace(request, opens=replace(request.opens, parts=count))
     credits_ = [Credit(ceil(one.total / count), one.per_store) for one in request.credits]
     parts = [
         replace(request, credits=credits_, subscriptions=[], settlements=[], report=report)
