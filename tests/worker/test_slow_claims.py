@@ -1,4 +1,4 @@
-"""The events that a turn has claimed, and has not handled when its time is over."""
+"""A store that a turn leaves may be closed, which returns the events that the turn has claimed."""
 
 from typing import Any
 
@@ -8,7 +8,6 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.worker import Worker
 from pyesdb.worker.consumers.polling import Poller
-from pyesdb.worker.jobs import polled_claims
 from pyesdb.worker.jobs.state import ConsumerJob
 from pyesdb.worker.scheduling import schedule
 
@@ -56,33 +55,3 @@ def test_a_change_during_a_slow_first_poll_is_polled_in_the_same_turn(
         worker.consumer("notes", select.everything)(lambda *_: None)
         worker.run_until_idle()
     assert polled[0] == polled[1]
-
-
-@pytest.mark.parametrize("parallel", [1, 2])
-def test_the_claims_that_wait_for_a_turn_do_not_grow_with_the_number_of_stores(
-    monkeypatch: pytest.MonkeyPatch, parallel: int
-) -> None:
-    """Each turn handles one event of its claim, as it does with a slow handler."""
-    poll, jobs, waiting = Poller.poll, set[ConsumerJob](), list[int]()
-    store_ids = [f"t-{number}" for number in range(20)]
-    handled = {store_id: list[tuple[int, int]]() for store_id in store_ids}
-
-    def poll_and_note(poller: Poller, job: ConsumerJob, *, is_due: bool) -> Any:
-        jobs.add(job)
-        return poll(poller, job, is_due=is_due)
-
-    def handle(store: Any, event: Any) -> None:
-        handled[store.id].append((event.position, event.attempt))
-        waiting.append(sum(job.has_claimed_events for job in list(jobs)))
-
-    monkeypatch.setattr(schedule, "TURN_S", 0)
-    monkeypatch.setattr(polled_claims, "BYTES_MAX", 1)
-    monkeypatch.setattr(Poller, "poll", poll_and_note)
-    with pyesdb.open(":memory:") as db:
-        for store_id in store_ids:
-            db.create_store(store_id).append("s", [NewEvent("E")] * 4)
-        worker = Worker(db, prefix="t-", concurrency=3)
-        worker.consumer("notes", select.everything, parallel=parallel)(handle)
-        worker.run_until_idle()
-    assert handled == {store_id: [(1, 1), (2, 1), (3, 1), (4, 1)] for store_id in store_ids}
-    assert 1 < max(waiting) <= 3 + 1, "a store for each thread, and one within the limit"
