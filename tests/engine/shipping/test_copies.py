@@ -63,6 +63,25 @@ def test_a_restore_in_a_copied_directory_ships_nothing(site: Site, copy: pyesdb.
     assert site.restored("acme") == ["needle", "of the original"]
 
 
+def test_after_a_reboot_a_set_back_to_the_latest_backup_drops_no_unshipped_event(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for store_id in "acme", "idle":
+        site.write(store_id, "shipped")
+    site.shipper.close()
+    site.clock.move(seconds=10)
+    site.write("acme", "unshipped", ship=False)
+    site.clock.move(seconds=10)
+    monkeypatch.setattr(report, "get_boot_id", lambda: "after a reboot")
+    with pytest.raises(pyesdb.RequestError, match="pyesdb backup ship"):
+        operations.restore_store(site.db, "acme", replace=True)
+    operations.restore_store(site.db, "idle", replace=True)
+    assert texts_in(site.db.store("idle")) == ["shipped"]
+    operations.ship(site.db, site.url)
+    operations.restore_store(site.db, "acme", replace=True)
+    assert texts_in(site.db.store("acme")) == ["shipped", "unshipped"]
+
+
 def test_the_original_directory_can_erase_backups_without_a_shipper_until_a_reboot(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -5,6 +5,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
 from itertools import count
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -123,3 +124,16 @@ def test_a_shipper_that_fails_to_start_keeps_no_lock(site: Site) -> None:
         operations.ship(site.db, "ftp://nowhere")
     assert "Another shipper" not in str(caught.value)
     operations.ship(site.db, site.url)
+
+
+def test_a_waiting_shipper_ends_when_its_database_closes(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.shipper.close()
+    node = node_of(site.db)
+    with ThreadPoolExecutor(1) as pool, closing(Shipper(node, site.url, is_extra=True)):
+        start = pool.submit(Shipper, node, site.url)
+        until(lambda: "The backup starts after" in caplog.text)
+        site.db.close()
+        until(start.done)
+    assert isinstance(start.exception(), pyesdb.DatabaseClosed)
