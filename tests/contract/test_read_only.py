@@ -94,10 +94,6 @@ def test_a_read_only_handle_does_not_restrict_other_handles(open_db: Any, filled
         reader.store().append("s", one())
 
 
-@pytest.mark.not_on(
-    "sleeping",
-    reason="it needs untouched files, which the nodes read and write to let stores sleep",
-)
 def test_a_read_only_handle_sees_later_writes_of_its_process(open_db: Any, filled: Path) -> None:
     """A handle that reads first does not prevent a later handle from writing."""
     reader = open_db(filled, read_only=True)
@@ -109,6 +105,16 @@ def test_a_read_only_handle_sees_later_writes_of_its_process(open_db: Any, fille
     assert reader.store("b").follow().get(30).version == 0
     writer.close()
     assert reader.store("b").version("s") == 0
+
+
+@pytest.mark.not_on("cluster", reason="a linearizable read commits an entry on each node")
+def test_a_read_only_handle_changes_no_file_after_a_writer(open_db: Any, filled: Path) -> None:
+    reader = open_db(filled, read_only=True)
+    assert reader.store("a").version("s") == 2
+    writer = open_db(filled)
+    writer.store("a").append("s", one())
+    writer.close()
+    assert reader.store("a").version("s") == 3
     before = content(filled)
     assert len(reader.store("a").read_all().to_list()) == 4
     assert content(filled) == before
