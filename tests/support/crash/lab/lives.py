@@ -4,6 +4,7 @@ import json
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ trash, the oldest removal first."""
 NOTHING: State = (None, ())
 
 
-def step(state: State, op: str) -> State | None:
+def step(state: State, op: str, *, has_existed: bool) -> State | None:
     """What a call makes of a state; None if it is refused."""
     live, trash = state
     match op:
@@ -31,7 +32,7 @@ def step(state: State, op: str) -> State | None:
         case "recover":
             return (trash[-1], trash[:-1]) if live is None and trash else None
         case "purge":
-            return NOTHING if live is not None or trash else None
+            return NOTHING if has_existed or state != NOTHING else None
         case "freeze" | "thaw":
             return (op == "freeze", trash) if live is not None else None
         case "put":
@@ -40,11 +41,14 @@ def step(state: State, op: str) -> State | None:
             return state if live is not None else None
 
 
-def possible(states: set[State], call: Call) -> set[State]:
-    """The states behind a call."""
+def possible(states: set[State], call: Call, calls: list[Call]) -> set[State]:
+    """The states behind one of a store's calls. A purge can be repeated once the store existed."""
     found: set[State] = set()
-    for state in states:
-        following = step(state, call.op)
+    creations = [other for other in calls if other.op == "create" and other.began < call.began]
+    is_certain = any(other.done for other in creations)
+    is_possible = any(other.may_be_done for other in creations)
+    for state, has_existed in product(states, {is_certain, is_possible}):
+        following = step(state, call.op, has_existed=has_existed)
         if call.refused is None and following is not None:
             found.add(following)
         if call.answer is None and (call.refused is None or following is None):
@@ -216,7 +220,7 @@ class LivesCheck:
                 since = line["t"]
         for call in sorted(calls, key=lambda call: call.began):
             if call.began > since:
-                before, states = states, possible(states, call)
+                before, states = states, possible(states, call, calls)
                 if not states:
                     self.problems.append(f"{store}: {call} cannot be in {before}")
                     return
