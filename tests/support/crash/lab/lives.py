@@ -84,6 +84,10 @@ class Ends:
     def __init__(self) -> None:
         self.purges = 0
         """Of stores that were there."""
+        self.continued = 0
+        """Those of them that an earlier purge may have made: it removes a store that returns."""
+        self._recovered: set[int] = set()
+        self._last_erasure = 0
         self._purged: set[int] = set()
         self._last = 0
         """Where the last of them was removed: it empties the trash as well."""
@@ -92,10 +96,17 @@ class Ends:
         """Of each erasure in the trash: since when that lay there, and until when."""
 
     def take(self, event: pyesdb.RecordedEvent, incarnation: int) -> None:
-        if event.type == "StoreRemoved":
+        if event.type == "StoreErased":
+            self._last_erasure = event.position
+        if event.type == "StoreRecovered":
+            self._recovered.add(incarnation)
+        elif event.type == "StoreRemoved":
             self._removed.setdefault(incarnation, event.position)
             if event.json()["purge"]:
                 self.purges += 1
+                self.continued += (
+                    incarnation in self._recovered and self._last_erasure > incarnation
+                )
                 self._purged.add(incarnation)
                 self._last = event.position
         elif event.type == "StoreErased" and incarnation not in self._purged:
@@ -207,7 +218,7 @@ class LivesCheck:
             if not least <= count <= most:
                 self.problems.append(f"{store}: {op} {count} times, not {least} to {most}")
         most = sum(call.op == "purge" and call.may_be_done for call in calls)
-        least = ends.purges + (0 if year_passed(self._lines) else ends.emptied())
+        least = ends.purges - ends.continued + (0 if year_passed(self._lines) else ends.emptied())
         if least > most:
             self.problems.append(f"{store}: erased by {least} purges, and {most} were asked for")
 
