@@ -82,6 +82,26 @@ def test_after_a_reboot_a_set_back_to_the_latest_backup_drops_no_unshipped_event
     assert texts_in(site.db.store("acme")) == ["shipped", "unshipped"]
 
 
+@pytest.mark.parametrize("has_round_failed", [False, True])
+def test_after_a_reboot_a_damaged_store_is_replaced_at_once_with_a_warning(
+    site: Site, monkeypatch: pytest.MonkeyPatch, has_round_failed: bool
+) -> None:
+    site.write("acme", "shipped")
+    site.shipper.close()
+    site.write("acme", "unshipped", ship=False)
+    site.close()
+    (site.data / "stores" / "acme" / "store.db").write_bytes(b"x" * 8192)
+    with pyesdb.open(site.data, durability="os") as db:
+        if has_round_failed:
+            with pytest.raises(pyesdb.Unavailable, match="damaged"):
+                operations.ship(db, site.url)
+        site.clock.move(seconds=10)
+        monkeypatch.setattr(report, "get_boot_id", lambda: "after a reboot")
+        [warning] = operations.restore_store(db, "acme", replace=True).warnings
+        assert re.search("lacks changes|Later changes, if any, are not included", warning)
+        assert texts_in(db.store("acme")) == ["shipped"]
+
+
 def test_the_original_directory_can_erase_backups_without_a_shipper_until_a_reboot(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
