@@ -4,7 +4,7 @@
 
 Each side has its own server. Its worker starts for the first time, with a consumer and a projection
 into one SQLite file. It then starts with a new version of the projection, and rebuilds each store.
-CPU times are those of the server and the worker, from the worker's start until it has no work.
+A figure adds the CPU time of the server and the worker, from the worker's start until it is idle.
 """
 
 import argparse

@@ -85,7 +85,7 @@ class Ends:
         self.purges = 0
         """Of stores that were there."""
         self.continued = 0
-        """Those of them that an earlier purge may have made: it removes a store that returns."""
+        """The purges that may belong to an earlier call, which also removes a recovered store."""
         self._recovered: set[int] = set()
         self._last_erasure = 0
         self._purged: set[int] = set()
