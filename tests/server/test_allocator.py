@@ -1,4 +1,4 @@
-"""A server's threads share one heap, so that any thread can reuse an evicted store's memory."""
+"""The threads of a server or a worker share one heap, so that each can reuse freed memory."""
 
 import platform
 import re
@@ -9,6 +9,7 @@ import pytest
 
 import pyesdb
 from tests.support.server.serve_command import served
+from tests.support.worker.processes import WorkerProcess, wait_for
 
 ARENA_BYTES = 64 << 20
 
@@ -18,6 +19,12 @@ pytestmark = [
         platform.libc_ver()[0] != "glibc" or sys.maxsize < 2**32, reason="it needs a 64-bit glibc"
     ),
 ]
+
+
+@pytest.fixture(autouse=True)
+def default_allocator(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("MALLOC_ARENA_MAX", "GLIBC_TUNABLES"):
+        monkeypatch.delenv(name, raising=False)
 
 
 def count_arenas(pid: int) -> int:
@@ -34,10 +41,21 @@ def count_arenas(pid: int) -> int:
 def test_a_server_has_one_arena_unless_the_operator_sets_a_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variables: dict[str, str], arenas: int
 ) -> None:
-    for name in ("MALLOC_ARENA_MAX", "GLIBC_TUNABLES"):
-        monkeypatch.delenv(name, raising=False)
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     with served(tmp_path / "data") as (url, process), pyesdb.open(url) as db:
         db.create_store("tenant").append("s", pyesdb.NewEvent("E"))
         assert count_arenas(process.pid) == arenas
+
+
+def test_a_worker_has_one_arena(tmp_path: Path) -> None:
+    with pyesdb.open(tmp_path / "data") as db:
+        db.create_store("t-1").append("s", pyesdb.NewEvent("E"))
+    target = "tests.support.worker.application:threads"
+    worker = WorkerProcess(tmp_path, "worker", target, {"PYESDB_DATA_DIR": "data"})
+    try:
+        worker.start()
+        wait_for((tmp_path / "handled").exists, lambda: worker.log)
+        assert count_arenas(worker.process.pid) == 1
+    finally:
+        worker.kill()
