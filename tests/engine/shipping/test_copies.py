@@ -2,7 +2,7 @@
 
 import re
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -82,24 +82,46 @@ def test_after_a_reboot_a_set_back_to_the_latest_backup_drops_no_unshipped_event
     assert texts_in(site.db.store("acme")) == ["shipped", "unshipped"]
 
 
+def overwrite(path: Path) -> None:
+    path.write_bytes(b"x" * 8192)
+
+
+@pytest.mark.parametrize("damage", [overwrite, Path.unlink])
 @pytest.mark.parametrize("has_round_failed", [False, True])
 def test_after_a_reboot_a_damaged_store_is_replaced_at_once_with_a_warning(
-    site: Site, monkeypatch: pytest.MonkeyPatch, has_round_failed: bool
+    site: Site,
+    monkeypatch: pytest.MonkeyPatch,
+    damage: Callable[[Path], None],
+    has_round_failed: bool,
 ) -> None:
     site.write("acme", "shipped")
     site.shipper.close()
     site.write("acme", "unshipped", ship=False)
     site.close()
-    (site.data / "stores" / "acme" / "store.db").write_bytes(b"x" * 8192)
+    damage(site.data / "stores" / "acme" / "store.db")
     with pyesdb.open(site.data, durability="os") as db:
         if has_round_failed:
-            with pytest.raises(pyesdb.Unavailable, match="damaged"):
+            with pytest.raises(pyesdb.Unavailable, match="not backed up"):
                 operations.ship(db, site.url)
         site.clock.move(seconds=10)
         monkeypatch.setattr(report, "get_boot_id", lambda: "after a reboot")
         [warning] = operations.restore_store(db, "acme", replace=True).warnings
-        assert re.search("lacks changes|Later changes, if any, are not included", warning)
+        assert warning.startswith("The bucket lacks changes of acme after")
         assert texts_in(db.store("acme")) == ["shipped"]
+
+
+def test_after_a_reboot_the_repair_of_a_damaged_store_undoes_no_unshipped_set_back(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    good = site.write("acme", "good")
+    site.write("acme", "mistake")
+    site.shipper.close()
+    operations.restore_store(site.db, "acme", at=good, replace=True)
+    site.close()
+    overwrite(site.data / "stores" / "acme" / "store.db")
+    monkeypatch.setattr(report, "get_boot_id", lambda: "after a reboot")
+    with pyesdb.open(site.data) as db, pytest.raises(pyesdb.RequestError, match="may lack"):
+        operations.restore_store(db, "acme", replace=True)
 
 
 def test_the_original_directory_can_erase_backups_without_a_shipper_until_a_reboot(
