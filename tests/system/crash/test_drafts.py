@@ -78,13 +78,17 @@ def test_a_kill_between_two_steps_leaves_a_copy_done_or_undone(
 
 
 def killed_everywhere(directory: Path, operation: str, stride: int) -> int:
+    """Each try starts from the same state, because an id's past adds steps to a restore."""
     begin(directory)
+    shutil.copytree(directory, f"{directory}.begin")
     died = 0
     places = [f"step:{n}" for n in range(stride // 3, 100_000, stride)]
     with dying(directory, operation, places) as following:
         while following() == "died":
             died += 1
             check(directory, operation, may_be_undone=True)
+            shutil.rmtree(directory)
+            shutil.copytree(f"{directory}.begin", directory)
     return died
 
 
