@@ -9,8 +9,8 @@ import builtins
 import ctypes
 import os
 import sys
+import types
 from ctypes import wintypes
-from types import MappingProxyType
 
 _GENERIC_READ, _OPEN_EXISTING = 0x80000000, 3
 _ACCESS_DENIED, _SHARING_VIOLATION = 5, 32
@@ -46,4 +46,5 @@ del _winapi.CopyFile2
 sys.modules["_wmi"] = None
 # Delete this once tools/install-windows.sh gets Python 3.15. PyESDB makes only empty frozendicts.
 if not hasattr(builtins, "frozendict"):
-    builtins.frozendict = lambda: MappingProxyType({})
+    builtins.frozendict = lambda: types.MappingProxyType({})
+    types.LazyImportType = type("LazyImportType", (), {})
