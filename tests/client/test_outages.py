@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -10,10 +11,15 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.api.consuming import consumer as consuming
+from pyesdb.client import reconnecting
+from pyesdb.client.address import parse
+from pyesdb.client.database import open_server
+from pyesdb.cluster.admin import erasure
 from pyesdb.model.calls.queries import Examine
 from pyesdb.projections import AsyncProjection, Projection
 from pyesdb.projections.one_store import projector
 from pyesdb.runtime.concurrency import groups
+from pyesdb.runtime.concurrency.backoff import Backoff
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S
 from tests.support.server.tools import serving
@@ -178,3 +184,23 @@ def test_a_stop_does_not_wait_for_the_server(
         events.stop()
         waiting.join(SOON_S / 3)
         assert (waiting.is_alive(), waiting.error) == (False, None)
+
+
+def test_a_node_reconnects_to_a_returned_node_before_a_question_to_it_expires(
+    proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses: list[float] = []
+
+    class RecordingBackoff(Backoff):
+        def take(self) -> float:
+            pauses.append(super().take())
+            return 0.001
+
+    monkeypatch.setattr(reconnecting, "Backoff", RecordingBackoff)
+    address = parse(f"pyesdb://127.0.0.1:{proxy.port}")._replace(between_nodes=True)
+    with closing(open_server(address, LONG_S, read_only=False)):
+        proxy.target = 1
+        proxy.cut()
+        until(lambda: len(pauses) > 10)
+    longest_with_jitter = 1.5 * max(pauses)
+    assert longest_with_jitter < erasure._ANSWER_S / 2

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 _RETRY_S, _RETRY_MAX_S = 0.05, 2.0
 """The pause before reconnecting. It doubles, and jitter spreads out the clients' attempts."""
+_NODE_RETRY_MAX_S = 0.5
+"""The longest pause between nodes. Many of their questions wait only 2 s for an answer."""
 _CONNECT_S, FIRST_CONNECT_S = 10.0, 2.0
 """The connect timeouts. With several hosts, each host is first tried with the shorter timeout."""
 _WARN_EVERY_S = 5.0
@@ -212,7 +214,8 @@ class Reconnector:
         self._calls.loop.call_later(0 if self._calls.busy else _RETRY_MAX_S, self.resume)
 
     async def _run(self) -> None:
-        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
+        longest_pause_s = _NODE_RETRY_MAX_S if self.address.between_nodes else _RETRY_MAX_S
+        backoff = Backoff(_RETRY_S, longest_pause_s)
         attempt = failures = 0
         max_attempts = len(self.hosts)  # the limit for the first connection
         while self._calls.closed is None:
