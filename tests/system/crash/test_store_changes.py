@@ -1,5 +1,6 @@
 """Killed at every step of recover, expiry, freeze, update and templates: done or undone, whole."""
 
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -138,9 +139,11 @@ def killed_everywhere(directory: Path, operation: str, first: int, stride: int) 
     prepare(directory, operation)
     with dying(directory, operation, places) as following:
         prepare(directory, operation)
-        while following() == "died":
+        while (outcome := following()) == "died":
             seen.add(check(directory, operation))
+            shutil.rmtree(directory)  # each earlier store of the id would add steps
             prepare(directory, operation)
+    assert outcome == "ended"
     return seen
 
 
