@@ -101,7 +101,9 @@ class Lives(RuleBasedStateMachine):
 
     @rule(who=who, id=IDS, purge=st.sampled_from([False, False, False, False, True]))
     def remove(self, who: int, id: str, purge: bool) -> None:
-        self.do(who, f"db.remove_store({id!r}, purge={purge})", "remove", id, purge)
+        # A store that was recovered under another id is a copy, and the model keeps it.
+        options = "purge=True, with_copies=False" if purge else "purge=False"
+        self.do(who, f"db.remove_store({id!r}, {options})", "remove", id, purge)
 
     @rule(who=who, id=IDS, as_=st.sampled_from([None, None, "a", "b"]))
     def recover(self, who: int, id: str, as_: str | None) -> None:
