@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from pyesdb.projections import AsyncProjection, Projection
 from pyesdb.projections.one_store import projector
 from pyesdb.runtime.concurrency import groups
 from pyesdb.runtime.concurrency.backoff import Backoff
+from tests.support.cluster.ports import free_ports
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S
 from tests.support.server.tools import serving
@@ -204,3 +206,25 @@ def test_a_node_reconnects_to_a_returned_node_before_a_question_to_it_expires(
         until(lambda: len(pauses) > 10)
     longest_with_jitter = 1.5 * max(pauses)
     assert longest_with_jitter < erasure._ANSWER_S / 2
+
+
+def test_a_round_through_all_hosts_pauses_no_longer_than_one_host_would(
+    proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses: list[float] = []
+    sleep = asyncio.sleep
+
+    async def record(seconds: float) -> None:
+        pauses.append(seconds)
+        await sleep(0.001)
+
+    timers = SimpleNamespace(**vars(asyncio) | {"sleep": record})
+    monkeypatch.setattr(reconnecting, "asyncio", timers)
+    monkeypatch.setattr(reconnecting, "random", lambda: 0.5)
+    ports = proxy.port, *free_ports(3)
+    hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
+    with pyesdb.open(f"pyesdb://{hosts}?spread=off"):
+        proxy.target = 1
+        proxy.cut()
+        until(lambda: len(pauses) > 12)
+    assert sum(pauses[8 : 8 + len(ports)]) == reconnecting._RETRY_MAX_S

@@ -27,7 +27,10 @@ if TYPE_CHECKING:
     from pyesdb.client.websocket import BytesLike, WebSocket
 
 _RETRY_S, _RETRY_MAX_S = 0.05, 2.0
-"""The pause before reconnecting. It doubles, and jitter spreads out the clients' attempts."""
+"""The pause before reconnecting. It doubles, and jitter spreads out the clients' attempts.
+
+It is divided among the hosts, so that dead hosts do not delay the return to a running one.
+"""
 _NODE_RETRY_MAX_S = 0.5
 """The longest pause between nodes. Many of their questions wait only 2 s for an answer."""
 _CONNECT_S, FIRST_CONNECT_S = 10.0, 2.0
@@ -249,7 +252,7 @@ class Reconnector:
                 self._skips_pause = False
             elif self._calls.closed is None:
                 self._log_connection_loss()
-                await asyncio.sleep(backoff.take() * (0.5 + random()))
+                await asyncio.sleep(backoff.take() * (0.5 + random()) / len(hosts))
 
     def _end_if_final(self, error: PyesdbError) -> bool:
         """If a retry is pointless, fail all calls with the error and return True."""
