@@ -165,7 +165,7 @@ class Change:
             done: Future[None] = pool.submit(self._repeat, request)
             time.sleep(disturbance.delay)
             with (
-                nodes.excusing_pauses() if has_two_faults else nullcontext(),
+                nodes.excusing_pauses(disturbance.victims) if has_two_faults else nullcontext(),
                 disturbing(nodes, disturbance, lambda name: self.start([name])),
             ):
                 self._disturbed = set(disturbance.victims)

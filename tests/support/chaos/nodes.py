@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Generator, Sequence
+from collections.abc import Collection, Generator, Sequence
 from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection
@@ -89,6 +89,8 @@ class Nodes:
         self._cluster = Wrapped(folder.resolve(), count, machines, spares)
         self._mutex = threading.Lock()
         self._healthy: set[str] = set()
+        self._restarting: set[str] = set()
+        """The victims of a second fault that do not run yet."""
         self.shared_streams: set[str] = set()
         """The keys of the shared streams that `wait_for_logs` has seen."""
         self._begin = 0.0
@@ -118,7 +120,9 @@ class Nodes:
         self.wipe(name)
         cluster.members = tuple([member for member in cluster.members if member.name != name])
         self._forget(name)
-        self._changed(name, healthy=False)
+        with self._recording():
+            self._healthy.discard(name)
+            self._restarting.discard(name)
 
     def wipe(self, name: str) -> None:
         """Empty the directory of a node that has ended. The directory may be a mount point."""
@@ -427,11 +431,16 @@ class Nodes:
         self._changed(name, healthy=True)
 
     @contextmanager
-    def excusing_pauses(self) -> Generator[None]:
-        """Count no majority as healthy during a block, because two nodes have faults."""
+    def excusing_pauses(self, victims: Collection[str] = ()) -> Generator[None]:
+        """Count no majority as healthy while two nodes have faults.
+
+        That lasts for a block, and then until its `victims` run again.
+        """
         majority = self._majority
         self._require(len(self._cluster.places) + 1)
         yield
+        with self._recording():
+            self._restarting.update(set(victims) - self._healthy)
         self._require(majority)
 
     def recovered(self, name: str) -> None:
@@ -441,13 +450,16 @@ class Nodes:
     def with_majority(self) -> list[tuple[float, float]]:
         """The times when a majority of the nodes was healthy."""
         with self._mutex:
-            is_healthy = len(self._healthy) >= self._majority
-            end = [(self._begin, time.monotonic())] if is_healthy else []
+            end = [(self._begin, time.monotonic())] if self._has_majority() else []
             return self._with_majority + end
 
     def _changed(self, name: str, *, healthy: bool) -> None:
         with self._recording():
             (self._healthy.add if healthy else self._healthy.discard)(name)
+            self._restarting -= self._healthy
+
+    def _has_majority(self) -> bool:
+        return len(self._healthy) >= self._majority and not self._restarting
 
     def _require(self, count: int) -> None:
         with self._recording():
@@ -457,9 +469,9 @@ class Nodes:
     def _recording(self) -> Generator[None]:
         """Record whether a block gains or loses the healthy majority."""
         with self._mutex:
-            before = len(self._healthy) >= self._majority
+            before = self._has_majority()
             yield
-            after = len(self._healthy) >= self._majority
+            after = self._has_majority()
             if after and not before:
                 self._begin = time.monotonic()
             elif before and not after:

@@ -12,6 +12,7 @@ from pyesdb.model.results import ClusterState, NodeState
 from tests.support.chaos.disturbances import draw
 from tests.support.chaos.erasing import Secret, check_erased
 from tests.support.chaos.history import Broken, Write
+from tests.support.chaos.nodes import Nodes
 from tests.support.chaos.run import plan
 from tests.support.chaos.wellness import check_replicas, is_well, stores_without_write
 from tests.support.cluster.stalls import without_stalls
@@ -86,3 +87,17 @@ def test_a_fault_affects_at_most_half_of_the_nodes() -> None:
 
 def test_only_the_stalls_during_a_call_are_subtracted() -> None:
     assert without_stalls(10, 15, [(1, 9), (9.5, 11), (12, 12.5), (20, 30)]) == 3.5
+
+
+def test_a_second_fault_excuses_pauses_until_its_victim_runs_again(tmp_path: Path) -> None:
+    nodes = Nodes(tmp_path)
+    for name in "bc":
+        nodes.recovered(name)
+    with nodes.excusing_pauses(victims=["a"]):
+        pass
+    assert len(nodes.with_majority()) == 1
+    nodes.recovered("a")
+    assert len(nodes.with_majority()) == 2
+    with nodes.excusing_pauses(victims=["a"]):
+        pass
+    assert len(nodes.with_majority()) == 3
