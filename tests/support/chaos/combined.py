@@ -25,10 +25,13 @@ def late_and_cut_logs(nodes: Nodes, random: Random) -> str:
     sizes = {path: size_of(path) for path in paths if path.suffix == ".blk"}
     time.sleep(random.uniform(10, 15))
     with nodes.excusing_pauses():
-        nodes.signal(third, SIGKILL, node=True, log=True)
+        # If only the third node had an event, these faults would lose it, as the manual says.
+        nodes.signal(third, SIGKILL, node=True, log=False)
+        time.sleep(2)  # the other node applies what the third one has acknowledged
+        nodes.signal(third, SIGKILL, node=False, log=True)
         time.sleep(0.2)
         nodes.signal(damaged, SIGSTOP, node=False, log=True)
-        time.sleep(2)  # its node applies what the third one has acknowledged
+        time.sleep(2)  # its node applies what it has received
         nodes.signal(damaged, SIGKILL, node=True, log=True)
         grown = [path for path in sorted(sizes) if size_of(path) > sizes[path]]
         cut = random.sample(grown, random.randint(3 * len(grown) // 4, len(grown)))
