@@ -94,8 +94,11 @@ class SharedStreamWaker:
         self._replication = replication
         self._mutex = threading.Lock()
         self._offers: dict[int, StreamOffer] = {}
+        self._offering: set[int] = set()
+        """The numbers of replicas for which an offer is running."""
         self._callbacks: dict[int, list[OnDone]] = {}
         """The callbacks of the stores that wait for a new stream, by number of replicas."""
+        records.listeners.append(lambda _: self._resume_if_listed())
 
     def wake(
         self, incarnation: int, record: LogRecord, after: int, chain: bytes, on_done: OnDone
@@ -103,16 +106,22 @@ class SharedStreamWaker:
         """See `OwnStreamWaker.wake`."""
         records, replicas = self._records, self._replication.log_replicas(incarnation)
         listed = records.listed
+        if key := self._find_stream(listed, replicas):
+            records.write(
+                incarnation,
+                _add_period(record, key, after, chain),
+                lambda answer: on_done(None if isinstance(answer, bool) else answer),
+                listed=listed,
+            )
+        else:
+            self._add_stream(listed, replicas, on_done)
+            self._resume_if_listed()  # the list may have changed meanwhile
+
+    def _find_stream(self, listed: sharing.SharedList, replicas: int) -> str | None:
         for key in listed.streams:
-            if sharing.parse_replicas(key) == replicas and records.has_room(key):
-                records.write(
-                    incarnation,
-                    _add_period(record, key, after, chain),
-                    lambda answer: on_done(None if isinstance(answer, bool) else answer),
-                    listed=listed,
-                )
-                return
-        self._add_stream(listed, replicas, on_done)
+            if sharing.parse_replicas(key) == replicas and self._records.has_room(key):
+                return key
+        return None
 
     def _add_stream(self, listed: sharing.SharedList, replicas: int, on_done: OnDone) -> None:
         def write(stream: NewStream, on_written: OnWritten) -> None:
@@ -121,15 +130,27 @@ class SharedStreamWaker:
 
         with self._mutex:
             self._callbacks.setdefault(replicas, []).append(on_done)
-            if len(self._callbacks[replicas]) > 1:
+            if replicas in self._offering:
                 return
+            self._offering.add(replicas)
         offer = StreamOffer(self._records, self._replication, is_shared=True)
         offer = self._offers.setdefault(replicas, offer)
         offer.make(listed.version, replicas, write, partial(self._on_offered, replicas))
 
     def _on_offered(self, replicas: int, error: PyesdbError | None) -> None:
         with self._mutex:
-            callbacks = self._callbacks.pop(replicas)
+            self._offering.remove(replicas)
+        self._resume(replicas, error)
+
+    def _resume_if_listed(self) -> None:
+        """Use a stream that another node has added, because this node's request may be stuck."""
+        for replicas in self._callbacks.copy():
+            if self._find_stream(self._records.listed, replicas):
+                self._resume(replicas, None)
+
+    def _resume(self, replicas: int, error: PyesdbError | None) -> None:
+        with self._mutex:
+            callbacks = self._callbacks.pop(replicas, [])
         for on_done in callbacks:
             on_done(error)
 
