@@ -32,8 +32,12 @@ CREATING_MAX = 8
 STUCK_S = 1.0
 """After this time, a request stops counting toward CREATING_MAX. For a while after a crash,
 JetStream still picks the dead server to lead new streams, which then wait for an election."""
-STUCK_REQUESTS_MAX = 4
-"""While a node is down, another stream is requested each STUCK_S, up to this many in all."""
+STUCK_REQUESTS_MAX = 8
+"""While a node is down, another stream is requested each STUCK_S, up to this many in all.
+
+JetStream drops requests until it has elected a leader, so they must outlast an election. A node
+counts as down after 3 s.
+"""
 _MESSAGE_BYTES_MAX = 6 << 20
 _LEADER_S = 1.0
 """How long to wait before retrying a request. A newly elected leader does not answer at first."""
