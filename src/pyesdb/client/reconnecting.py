@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _RETRY_S, _RETRY_MAX_S = 0.05, 2.0
 """The pause before reconnecting. It doubles, and jitter spreads out the clients' attempts.
 
-It is divided among the hosts, so that dead hosts do not delay the return to a running one.
+It is divided among the hosts, so that stopped nodes add no pauses before a running one is tried.
 """
 _NODE_RETRY_MAX_S = 0.5
 """The longest pause between nodes. Many of their questions wait only 2 s for an answer."""

@@ -55,20 +55,10 @@ class ServerGroup:
         if state.disabled or not state.config:
             return False
         if self._cluster.others and not (
-            state.meta_cluster.leader and (is_joining or self._is_settled(state.meta_cluster))
+            state.meta_cluster.leader and (is_joining or not self.count_former_servers())
         ):
             return False
         return self.accepts_clients()
-
-    def _is_settled(self, group: RaftGroup) -> bool:
-        """True if the group has this server, and no former one.
-
-        A new server hears the leader before it has caught up. Until then, the size is too small to
-        reveal its predecessor.
-        """
-        knows_majority = len(group.replicas) >= group.cluster_size // 2
-        has_this_server = len(group.replicas) < group.cluster_size
-        return knows_majority and has_this_server and not self.count_former_servers()
 
     def accepts_clients(self) -> bool:
         """True if this node's server accepts clients, which it does after opening all streams."""
