@@ -1,4 +1,4 @@
-"""The rule for pauses of writes: each needs enough rounds of an election in the store's Raft group.
+"""The rule for pauses of writes: each needs enough rounds of an election that the store awaits.
 
 By default, nats-server logs only the winner of an election. At the debug level, a candidate logs
 each request for votes with its group and term. One term is one round, however many candidates it
@@ -102,13 +102,15 @@ class Elections:
 
     def _count_for_store(self, store: str, pause: Pause) -> int:
         keys = self._list_streams(self._incarnations[store], pause)
-        rounds = self._count_for_streams(keys, pause)
+        # A node confirms each log after a fault, and a server without a leader of the servers' own
+        # group reports no stream. All groups elect their leaders at the same time.
+        rounds = max(
+            self._count_for_streams(keys, pause), self._count_for_group(_META_GROUP, pause)
+        )
         if len(keys) == 1 and not keys[0].startswith("waking-"):
             return rounds
-        # The store wakes, or moves to another stream. That needs the catalog and the servers' own
-        # group, which elect their leaders at the same time as the store's group.
-        in_catalog = self._count_for_streams(self._list_streams(_CATALOG, pause), pause)
-        return max(rounds, in_catalog, self._count_for_group(_META_GROUP, pause))
+        # The store wakes, or moves to another stream, so it also needs the catalog.
+        return max(rounds, self._count_for_streams(self._list_streams(_CATALOG, pause), pause))
 
     def _list_streams(self, incarnation: int, pause: Pause) -> list[str]:
         """The keys of a log's streams during a pause. Its first key is its incarnation."""

@@ -38,6 +38,7 @@ def check(
     [
         pytest.param(5.5, [], id="a client changes its node"),
         pytest.param(10, [(108, SHOP, 2)], id="one round"),
+        pytest.param(10, [(108, META, 2)], id="one round of the servers' group"),
         pytest.param(23, [(108, SHOP, 2), (115, SHOP, 3), (122, SHOP, 4)], id="split votes"),
     ],
 )
@@ -50,7 +51,7 @@ def test_an_explained_pause_passes(tmp_path: Path, seconds: float, requests: lis
     [
         pytest.param(8, [], 0, id="no election"),
         pytest.param(8, [(104, OTHER, 2), (104, SHARED, 2)], 0, id="other stores"),
-        pytest.param(8, [(104, CATALOG, 2), (104, META, 2)], 0, id="groups that it does not need"),
+        pytest.param(8, [(104, CATALOG, 2)], 0, id="a group that it does not need"),
         pytest.param(8, [(99, SHOP, 2), (109, SHOP, 3)], 0, id="other times"),
         pytest.param(10.5, [(108, SHOP, 2)], 1, id="one round"),
         pytest.param(15, [(108, SHOP, 2), (108.1, SHOP, 2)], 1, id="two candidates"),
@@ -70,17 +71,14 @@ def test_the_group_of_a_store_changes_with_its_stream(tmp_path: Path) -> None:
         check(tmp_path, 9, [(104, SHOP, 2)], moved_at=50)
 
 
-@pytest.mark.parametrize("group", [CATALOG, META])
-def test_a_store_that_moves_may_wait_for_a_group_that_the_move_needs(
-    tmp_path: Path, group: str
-) -> None:
-    check(tmp_path, 9, [(104, group, 2)], moved_at=108)
+def test_a_store_that_moves_may_wait_for_the_catalog(tmp_path: Path) -> None:
+    check(tmp_path, 9, [(104, CATALOG, 2)], moved_at=108)
 
 
-def test_a_store_that_is_still_waking_may_wait_for_the_servers_group(tmp_path: Path) -> None:
-    check(tmp_path, 9, [(104, META, 2)], moved_at=50, to="waking-5")
+def test_a_store_that_is_still_waking_may_wait_for_the_catalog(tmp_path: Path) -> None:
+    check(tmp_path, 9, [(104, CATALOG, 2)], moved_at=50, to="waking-5")
     with pytest.raises(Broken):
-        check(tmp_path, 9, [(104, META, 2)], moved_at=50)
+        check(tmp_path, 9, [(104, CATALOG, 2)], moved_at=50)
 
 
 def test_simultaneous_elections_do_not_add_up(tmp_path: Path) -> None:
