@@ -56,6 +56,8 @@ class Change:
         self._starting: set[str] = set()
         """The nodes that were launched, and are not ready yet."""
         self._restarted: set[str] = set()
+        self._wiped: set[str] = set()
+        """The nodes whose former servers may still count toward the servers' majority."""
         self.claims = 0
         """How often "all is well" was tested."""
         folders = {name: nodes.data(name) for name in (*nodes.names, *nodes.spares)}
@@ -96,6 +98,11 @@ class Change:
         """Kill a node with its nats-server, until it is started again."""
         self._down.add(name)
         self.nodes.signal(name, SIGKILL, node=True, log=True)
+
+    def wipe(self, name: str) -> None:
+        """Empty the directory of a node that was killed."""
+        self.nodes.wipe(name)
+        self._wiped.add(name)
 
     def begin_removal(self, names: Sequence[str]) -> None:
         """Request the removal of nodes."""
@@ -195,6 +202,8 @@ class Change:
     def _has_recovered(self, next_victims: Collection[str]) -> bool:
         if self._starting & self._restarted:
             return False
+        if not all(map(self.nodes.has_replaced_its_server, self._wiped)):
+            return False
         if names := self._recovering.intersection(self._running()).difference(next_victims):
             if not all(map(self.nodes.is_ready, names)):
                 return False
@@ -251,7 +260,9 @@ class Change:
             line = self.nodes.read_last_log_line(name)
             if _TOO_OLD in line:  # it copies the catalog when it starts again
                 self.start([name])
-            elif not (name in self._departing and _REMOVED in line):
+            elif name in self._departing and _REMOVED in line:
+                self.nodes.note_removal(name)
+            else:
                 raise Broken(f"node {name} has ended: {line}")
 
     def _running(self) -> list[str]:
@@ -351,7 +362,7 @@ def replace_disk(change: Change) -> str:
     """A node returns under its name, with an empty directory."""
     name = change.random.choice(change.nodes.names)
     change.kill(name)
-    change.nodes.wipe(name)
+    change.wipe(name)
     change.start([name])
     change.step(f"start {name} with an empty directory")
     return f"replaced the disk of {name}"

@@ -120,6 +120,10 @@ class Nodes:
         self.wipe(name)
         cluster.members = tuple([member for member in cluster.members if member.name != name])
         self._forget(name)
+        self.note_removal(name)
+
+    def note_removal(self, name: str) -> None:
+        """Note that a node will not run again."""
         with self._recording():
             self._healthy.discard(name)
             self._restarting.discard(name)
@@ -257,6 +261,12 @@ class Nodes:
                         current = [each["current"] for each in others]
                         complete[stream["name"]] = current == [True, True]
         return [name for name, done in complete.items() if not done]
+
+    def has_replaced_its_server(self, name: str) -> bool:
+        """Whether the servers' own group has a node's new server, and no former one."""
+        group = self._log_state(name).get("meta_cluster", {})
+        others = group.get("replicas") or []
+        return group.get("cluster_size") == len(others) + 1 == len(self.names)
 
     def leader(self, store: str) -> str:
         """The node whose server leads the log of a store. If it sleeps, that of the catalog."""
