@@ -322,9 +322,11 @@ def test_a_stream_whose_listing_has_an_unknown_outcome_is_not_listed_again(
         write_list(listed, lambda _: late.append(on_done), until)
 
     records.write_list = lose_answer
-    call = first.post(1, append())
+    first.post(1, append())
     cluster.settle()
     second.records.retire(cluster.listed, nothing)
+    cluster.settle()
+    call = first.post(2, append())
     cluster.settle()
     late.pop()(OutcomeUnknown("the catalog did not answer"))
     cluster.settle()
