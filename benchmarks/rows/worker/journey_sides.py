@@ -49,7 +49,7 @@ class Deployment:
     has_postgres: bool = False
     """Whether all tenants share one read model in PostgreSQL, instead of a SQLite file each."""
     is_cluster: bool = False
-    processes: int | None = 1
+    processes: int | None = None
     """None lets the server choose."""
     descriptors: int | None = None
     """A lower limit for each process of the server."""
