@@ -25,6 +25,9 @@ async def on_thread[T](
         future = run_in_executor(loop, executor, function)
     except RuntimeError:
         return function()
+    if future.done():  # awaiting it would let no other task run
+        _retrieve_exception(future)
+        await asyncio.sleep(0)
     return await future
 
 
