@@ -47,10 +47,10 @@ class Verdict:
 GOALS = [
     Goal("journey-many", "from a command to the read model, 2,000 tenants: ratio to eventsourcing",
          "journey", journey.MANY, journey.OURS, journey.PEER, 2.2),
-    Goal("scale-one", "the same with 10,000 tenants and one process",
+    Goal("scale-default", "the same with 10,000 tenants",
+         "journey_scale", journey_scale.LARGE, journey_scale.DEFAULT, journey.PEER, 2.2),
+    Goal("scale-one", "the same with `--processes 1`",
          "journey_scale", journey_scale.LARGE, journey_scale.ONE, journey.PEER, 1.0),
-    Goal("scale-processes", "the same with 10,000 tenants and three processes",
-         "journey_scale", journey_scale.LARGE, journey_scale.THREE, journey.PEER, 2.2),
     Goal("volume-many", "appends to 2,000 stores, emulated cloud volume: ratio to UmaDB",
          "volume", volume.case_name(volume.MANY, volume.EMULATED), volume.OURS, volume.UMADB, 1.3),
     Goal("tenants-append", "appends to 2,000 stores of a server: ratio to 50 stores", "tenants",

@@ -44,7 +44,7 @@ LABELS = {
     "pyesdb 50 shared": "PyESDB, 50 stores in a shared stream",
     "pyesdb postgres": "PyESDB, one read model in PostgreSQL",
     "pyesdb released": "PyESDB, the latest release",
-    "pyesdb three processes": "PyESDB, three processes",
+    "pyesdb one process": "PyESDB, limited to one process",
     "pyesdb two workers": "PyESDB, two workers",
     "pyesdb alone": "PyESDB, no busy tenant",
     "pyesdb beside": "PyESDB, beside a busy HTTP tenant",

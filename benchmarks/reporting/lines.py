@@ -71,12 +71,7 @@ _CLUSTER_APPEND = tenants.case_name(tenants_cluster.CLUSTER, tenants.APPEND)
 _ONE_WRITER = Line("one writer", "single_writer", "1 event")
 _JOURNEYS = [
     Line("from a command to the read model, 2,000 tenants", "journey", journey.MANY),
-    _scale(
-        "the same, 10,000 tenants, one read model, one process, whose 20,000 descriptors keep "
-        "under half of the stores open",
-        journey_scale.ONE,
-    ),
-    _scale("the same with three processes, which keep all stores open", journey_scale.THREE),
+    _scale("the same, 10,000 tenants, one read model", journey_scale.DEFAULT),
 ]
 _MANY_STORES = [
     _volume(_OVER_MANY, volume.case_name(volume.MANY, volume.REAL)),
@@ -108,6 +103,8 @@ RATES = [
     _tenants("the same within 1,024 descriptors", tenants.APPEND, tenants.FEW_FILES),
     _tenants("`handle` over 2,000 stores", tenants.HANDLE),
     *_JOURNEYS,
+    _scale("the same with `--processes 1`, which keeps under half of the stores open",
+           journey_scale.ONE),
     Line("one writer", "cluster", "1 event", is_alike=False),
     Line("64 asyncio tasks", "cluster", "64 writers", "pyesdb tasks", _THREADS, is_alike=False),
     Line("64 asyncio tasks over 1,000 stores", "tenants_cluster", _CLUSTER_APPEND,
@@ -133,12 +130,12 @@ COSTS = [
     Line("from a lone command to the read model", "journey", journey.DELAY),
     Line("syncs from a command to the read model, 2,000 tenants", "journey", journey.SYNCS),
     Line("CPU time from a command to the read model, 2,000 tenants", "journey", journey.CPU),
-    _scale("the same, 10,000 tenants, one process", journey_scale.ONE, _SCALE_CPU),
-    _scale("the same, only the server", journey_scale.ONE, _SERVER_CPU),
-    _scale("the same, 10,000 tenants, three processes", journey_scale.THREE, _SCALE_CPU),
-    _scale("the same, only the server", journey_scale.THREE, _SERVER_CPU),
-    _scale("the same, only the server's busiest process", journey_scale.THREE,
+    _scale("the same, 10,000 tenants", journey_scale.DEFAULT, _SCALE_CPU),
+    _scale("the same, only the server", journey_scale.DEFAULT, _SERVER_CPU),
+    _scale("the same, only the server's busiest process", journey_scale.DEFAULT,
            f"{journey_scale.LARGE}: {journey_sides.BUSIEST_CPU}"),
+    _scale("the same, 10,000 tenants, `--processes 1`", journey_scale.ONE, _SCALE_CPU),
+    _scale("the same, only the server", journey_scale.ONE, _SERVER_CPU),
     Line("memory of an idle worker, 2,000 tenants", "journey", journey.IDLE_MEMORY),
     Line("99th percentile of an append, 1,000 stores", "tenants_cluster",
          f"{_CLUSTER_APPEND}, 99th percentile", tenants_cluster.MANY),

@@ -88,7 +88,7 @@ def with_journey_and_volume() -> dict[str, Result]:
     ]
     samples = {journey.OURS: [30.0], journey.POSTGRES: [20.0], journey.PEER: [10.0]}
     whole = Case(journey.MANY, "events/s", samples), Case(journey.DELAY, "ms", samples)
-    samples = {journey_scale.ONE: [8.0], journey_scale.THREE: [19.0], journey.PEER: [10.0]}
+    samples = {journey_scale.ONE: [8.0], journey_scale.DEFAULT: [19.0], journey.PEER: [10.0]}
     scale = [Case(journey_scale.LARGE, "events/s", samples)]
     stored = results.load(results.KEPT)
     for row, cases in {"volume": rates, "journey": whole, "journey_scale": scale}.items():
@@ -101,7 +101,7 @@ def test_the_headlines_start_with_the_journey_benchmark_and_cover_both_disks() -
     lines = report.headlines(with_journey_and_volume()).splitlines()
     assert len([files.START, *lines, files.END]) <= 12
     assert lines[2].endswith("tenants (events/s) | 30 | eventsourcing, PostgreSQL: 10 | 3.00 |")
-    assert [line.split(" | ")[2] for line in lines[3:7]] == ["8", "19", "71", "77.7"]
+    assert [line.split(" | ")[2] for line in lines[3:6]] == ["19", "71", "77.7"]
 
 
 def test_each_result_on_the_emulated_volume_is_marked_as_emulated() -> None:

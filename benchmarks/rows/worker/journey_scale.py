@@ -1,4 +1,4 @@
-"""The journey with more tenants than one process can keep open, and with several processes."""
+"""The journey with more tenants than one process can keep open: by default, and in one process."""
 
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -12,7 +12,7 @@ from benchmarks.rows.worker.journey import PEER, POSTGRES, Starter, started
 from benchmarks.rows.worker.journey_sides import Application, Deployment
 
 TITLE = "Ten thousand active tenants"
-ONE, THREE = POSTGRES, "pyesdb three processes"
+DEFAULT, ONE = POSTGRES, "pyesdb one process"
 LARGE = "10,000 tenants"
 _TENANTS, _DESCRIPTORS = 10_000, 20_000
 _ROUND = 6
@@ -28,17 +28,17 @@ def _start(plan: Plan, who: str) -> AbstractContextManager[Application]:
     deployment = Deployment(
         tenants,
         has_postgres=True,
-        processes=None if who == THREE else 1,  # a default server chooses three
+        processes=1 if who == ONE else None,  # a default server chooses three
         descriptors=_DESCRIPTORS,
         keeps_idle_files=True,
-        has_closed_stores=who != THREE,
+        has_closed_stores=who == ONE,
     )
     return sides.ours(folder, deployment)
 
 
 def run(plan: Plan) -> list[Case]:
     """The rates, and the CPU time of an event."""
-    starters: dict[str, Starter] = {who: partial(_start, plan, who) for who in (ONE, THREE, PEER)}
+    starters: dict[str, Starter] = {who: partial(_start, plan, who) for who in (ONE, DEFAULT, PEER)}
     rates = Case(LARGE, "events/s")
     seconds = max(plan.journey_s, _ROUND * plan.seconds)
     with started(rates, starters) as running:
