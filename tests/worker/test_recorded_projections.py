@@ -1,6 +1,6 @@
 """A projection that is stopped, failing or out of sight holds a scavenge back by its record."""
 
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -277,3 +277,19 @@ def test_a_store_without_new_events_is_not_held_after_a_restart(rig: Harness) ->
             rig.until(lambda worker=worker: rig.count("t-1") and is_quiet(worker))
         close_stores(rig.local_db)
     assert scavenge(store) == (2, ())
+
+
+@pytest.mark.parametrize("has_server", [False, True])
+def test_a_projection_holds_events_in_a_database_that_was_restarted(
+    data_dir: Path, tmp_path: Path, has_server: bool
+) -> None:
+    """The record is the first write to the catalog after the restart."""
+    with pyesdb.open(data_dir, durability="os") as db:
+        db.create_store("t-1")
+    with pyesdb.open(data_dir, durability="os") as db, ExitStack() as stack:
+        target = db
+        if has_server:
+            target = stack.enter_context(serving(db, authenticate=lambda _: Identity("app"))).url()
+        create_worker(Harness(db, target, tmp_path, is_async=False)).run_until_idle()
+        hide_event(db.store("t-1"))
+        assert scavenge(db.store("t-1")) == (0, ("counts",))
