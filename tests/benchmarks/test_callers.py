@@ -1,6 +1,7 @@
 """Callers of a comparison: who is measured when, and errors that always reach the measurement."""
 
 import threading
+import time
 from collections.abc import Sequence
 from typing import Any
 
@@ -8,6 +9,7 @@ import pytest
 
 import pyesdb
 from benchmarks.measuring import callers
+from tests.support.own_thread import patch_own_thread
 
 
 def test_the_order_of_turns_rotates_and_the_first_round_is_a_warmup() -> None:
@@ -45,7 +47,7 @@ def test_threads_end_when_they_are_interrupted(monkeypatch: pytest.MonkeyPatch) 
         def append(self, stream: str, version: int, bodies: Any) -> None: ...
 
     threads = threading.active_count()
-    monkeypatch.setattr(callers.time, "sleep", interrupted)
+    patch_own_thread(monkeypatch, time, "sleep", interrupted)
     with pytest.raises(KeyboardInterrupt):
         callers.Threads(Quiet(), 4).rate(1)
     assert threading.active_count() == threads

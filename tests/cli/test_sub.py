@@ -1,15 +1,16 @@
 """`pyesdb sub ...`."""
 
 import re
+import time
 from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.commands import sub
 from pyesdb.cli.output import text
 from tests.support.cli.fixtures import Shell, run_here
+from tests.support.own_thread import patch_own_thread
 
 
 @pytest.fixture
@@ -158,7 +159,7 @@ def test_watch_runs_until_it_is_interrupted(filled: Shell, monkeypatch: pytest.M
             raise KeyboardInterrupt
         pause()
 
-    monkeypatch.setattr(sub.time, "sleep", sleep)
+    patch_own_thread(monkeypatch, time, "sleep", sleep)
     watched = filled("sub", "watch", "all", "--json")
     assert [document["lag"] for document in watched.documents] == [10, 0]
     assert watched.err == ""

@@ -182,7 +182,9 @@ def test_a_backup_on_macos_uses_full_fsync(
     def play(descriptor: int, command: int, *more: Any) -> Any:
         if command != full:
             return real(descriptor, command, *more)
-        flushed.add(Path(os.readlink(f"/proc/self/fd/{descriptor}")).name.partition(".")[0])
+        path = Path(os.readlink(f"/proc/self/fd/{descriptor}"))
+        if path.is_relative_to(tmp_path):  # servers of other fixtures flush their files too
+            flushed.add(path.name.partition(".")[0])
         return 0
 
     monkeypatch.setattr(system_files, "_FULLFSYNC", full)

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial, singledispatch, singledispatchmethod, wraps
+from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
 
@@ -595,12 +596,10 @@ async def _nothing_known(_: Any) -> None:
 # --- the deadline
 
 
-@pytest.mark.not_on(
-    "server", reason="it stops the clock, by which the event loops of client and server run"
-)
+@pytest.mark.not_on("server", reason="a server measures the last second by its own clock")
 def test_the_timeout_covers_the_whole_call(own_store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     now = [0.0]
-    monkeypatch.setattr("pyesdb.api.decisions.time.perf_counter", lambda: now[0])
+    monkeypatch.setattr("pyesdb.api.decisions.time", SimpleNamespace(perf_counter=lambda: now[0]))
 
     def slow(seats: Seats) -> NewEvent:
         now[0] += 3

@@ -404,7 +404,7 @@ def test_a_database_that_another_process_is_creating_can_be_opened(
     read_bytes, made = Path.read_bytes, []
 
     def look(path: Path) -> bytes:
-        if path.name == "pyesdb.json" and not made:
+        if path == data_dir / "pyesdb.json" and not made:
             made.append(shutil.copytree(tmp_path / "other", data_dir))
             raise FileNotFoundError(path)
         return read_bytes(path)

@@ -12,6 +12,7 @@ import pyesdb
 from pyesdb.operations import bench
 from pyesdb.operations.bench import ALONE, MANY, SYNC, Case, Step
 from pyesdb.platform.scratch import scratch_directory
+from tests.support.own_thread import patch_own_thread
 
 TINY = 0.005
 
@@ -119,7 +120,9 @@ def test_free_space_is_checked_at_the_start_and_before_each_measurement(
 ) -> None:
     usage = shutil.disk_usage(tmp_path)
     left = iter([usage] * checks)
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: next(left, usage._replace(free=1 << 20)))
+    patch_own_thread(
+        monkeypatch, shutil, "disk_usage", lambda _: next(left, usage._replace(free=1 << 20))
+    )
     if not checks:
         monkeypatch.setattr(bench, "_build_steps", None)
     turns: list[int] = []

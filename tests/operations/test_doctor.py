@@ -23,6 +23,7 @@ from pyesdb.operations import doctor as examine
 from pyesdb.transfer import export_events
 from tests.support.cli.fixtures import run_here
 from tests.support.contract.tools import python
+from tests.support.own_thread import patch_own_thread
 from tests.support.verify.tools import change, checkpoint, flip
 
 DOCTOR = sys.modules["pyesdb.operations.doctor"]
@@ -306,16 +307,16 @@ def test_doctor_reports_checks_that_it_could_not_run(
         patch.setattr(metadata, "version", no_version)
         assert found(data) == ["hint environment: the version of apsw is unknown"]
     with monkeypatch.context() as patch:
-        patch.setattr(os, "fsync", failing)
+        patch_own_thread(patch, os, "fsync", failing)
         assert found(data) == ["problem disk: fsync fails: Input/output error"]
     with monkeypatch.context() as patch:
         patch.delattr(os, "O_TMPFILE", raising=False)  # as on a system without them, or mounts
-        patch.setattr(Path, "read_text", failing)
+        patch_own_thread(patch, Path, "read_text", failing)
         findings = list(environment.check_disk(data))
     assert [one.level for one in findings] == ["ok", "ok"]
     assert "unknown file system" in findings[0].what
     with monkeypatch.context() as patch:
-        patch.setattr(os, "open", failing)
+        patch_own_thread(patch, os, "open", failing)
         assert "hint disk: fsync was not tried: Input/output error" in found(data)
 
 

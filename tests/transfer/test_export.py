@@ -11,7 +11,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.transfer import export_events, files, import_events
+from pyesdb.transfer import export_events, import_events
+from tests.support.own_thread import patch_own_thread
 from tests.support.transfer.fixtures import fill, kept
 
 Two = tuple[pyesdb.Store, pyesdb.Store]
@@ -68,7 +69,7 @@ def test_a_failed_export_leaves_the_old_file_and_nothing_else(
     a, _ = two
     (tmp_path / "x").mkdir()
     (tmp_path / "x" / "a").write_text("old", "utf-8")
-    monkeypatch.setattr(files.os, "fsync", fail)
+    patch_own_thread(monkeypatch, os, "fsync", fail)
     with pytest.raises(pyesdb.DiskFull if code == errno.ENOSPC else OSError):
         export_events(a, tmp_path / "x" / "a", overwrite=True)
     assert {path.name: path.read_text("utf-8") for path in (tmp_path / "x").iterdir()} == {

@@ -22,6 +22,7 @@ from tests.support.contract.other import other
 from tests.support.contract.tools import everything
 from tests.support.crash.damaged_wal import damage_log
 from tests.support.earlier_catalogs import catalogs_beginning_after
+from tests.support.own_thread import patch_own_thread
 from tests.support.verify.tools import checkpoint, flip
 
 Break = Callable[[Path], None]
@@ -250,7 +251,7 @@ def test_an_interrupted_rebuild_can_be_repeated(
         rename(*args)
 
     with monkeypatch.context() as patch:
-        patch.setattr(os, "rename", dying)
+        patch_own_thread(patch, os, "rename", dying)
         with pytest.raises(InterruptedError):
             rebuild_catalog(data)
     with pytest.raises(pyesdb.Fault, match=COMMAND):

@@ -220,7 +220,8 @@ def test_the_size_of_a_new_wal_is_not_read_before_every_commit(
         )
         for number in range(60):
             store.append("s", NewEvent("E", number))
-        assert 0 < sum(str(name).endswith("-wal") for name in names) < 30
+        own_names = [str(name) for name in names if str(data_dir) in str(name)]
+        assert 0 < sum(name.endswith("-wal") for name in own_names) < 30
 
 
 @pytest.mark.parametrize("is_kept", [False, True])

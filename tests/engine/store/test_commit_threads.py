@@ -1,5 +1,6 @@
 """The threads that run the COMMITs of a sweep."""
 
+import sys
 import threading
 from functools import partial
 from queue import SimpleQueue
@@ -8,6 +9,7 @@ import pytest
 
 from pyesdb.engine.store.writing import commit_threads
 from pyesdb.engine.store.writing.commit_threads import CommitThreads
+from tests.support.own_thread import patch_own_thread
 
 WAIT_S = 30
 
@@ -36,7 +38,7 @@ def test_shutdown_runs_the_queued_jobs_and_refuses_further_ones() -> None:
 def test_a_job_is_refused_if_no_thread_can_start(monkeypatch: pytest.MonkeyPatch) -> None:
     pool, runs = CommitThreads(), list[int]()
     with monkeypatch.context() as patch:
-        patch.setattr("sys.is_finalizing", lambda: True)
+        patch_own_thread(patch, sys, "is_finalizing", lambda: True)
         assert not pool.run(partial(runs.append, 1), 2)
     assert pool.run(partial(runs.append, 2), 2)
     pool.shutdown()

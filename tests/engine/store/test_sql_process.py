@@ -38,8 +38,10 @@ def children(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[subprocess.Popen[
     popen = subprocess.Popen
 
     def record(*arguments: Any, **options: Any) -> subprocess.Popen[Any]:
-        started.append(popen(*arguments, **options))
-        return started[-1]
+        process = popen(*arguments, **options)
+        if sql_process._PROGRAM in process.args:  # other fixtures start processes too
+            started.append(process)
+        return process
 
     sql_process.close_idle_processes()
     monkeypatch.setattr(subprocess, "Popen", record)

@@ -1,6 +1,7 @@
 """A token that needs much of the server gives way to small calls of others, and still goes on."""
 
 import asyncio
+import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -16,6 +17,7 @@ from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import quotas
 from pyesdb.server.calls.quotas import RecentTokens, Share
 from pyesdb.server.gateway import throttling
+from tests.support.own_thread import patch_own_thread
 from tests.support.server.overload import StoppedClock, begin_overload, stopped
 from tests.support.server.tools import Serving
 
@@ -180,7 +182,7 @@ def test_work_that_was_refused_for_lack_of_a_thread_never_runs(
     with ThreadPoolExecutor(1) as pool:
         share = Share(pool, RecentTokens())
         with monkeypatch.context() as patch:
-            patch.setattr("threading.Thread.start", Mock(side_effect=RuntimeError))
+            patch_own_thread(patch, threading.Thread, "start", Mock(side_effect=RuntimeError))
             with pytest.raises(RuntimeError):
                 share.queries.put(lambda: ran.append("refused"))
         share.queries.put(lambda: ran.append("accepted"))

@@ -20,6 +20,7 @@ from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access import login_link
 from pyesdb.server.console import charts, filter_line, forms, payloads, rendering, snippets
 from pyesdb.server.console.cookies import Cookies, signing_key
+from tests.support.own_thread import patch_own_thread
 
 JSON = "application/json"
 
@@ -68,7 +69,7 @@ def test_a_login_link_works_once_and_expires(monkeypatch: pytest.MonkeyPatch) ->
     code = link.issue("/").partition("=")[2]
     assert [link.redeem(each) for each in ("guess", code, code)] == [False, True, False]
     code, later = link.issue("/").partition("=")[2], time.monotonic() + 301
-    monkeypatch.setattr(login_link.time, "monotonic", lambda: later)
+    patch_own_thread(monkeypatch, time, "monotonic", lambda: later)
     assert not link.redeem(code)
 
 

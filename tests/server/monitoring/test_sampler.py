@@ -20,6 +20,7 @@ from pyesdb.server.calls.shared import ServiceOptions, SharedState
 from pyesdb.server.monitoring import sampler as module
 from pyesdb.server.monitoring.sampler import Sampler, sample_interval_s
 from pyesdb.wire import codec
+from tests.support.own_thread import patch_own_thread
 
 ADMIN, TENANT = Identity("admin"), Identity("tenant", ("a*",), frozenset(["read"]))
 
@@ -238,7 +239,7 @@ def test_a_store_that_is_slow_to_sample_is_not_sampled_on_every_request(
     served: Server, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "REFRESH_CPU_S", 1500)
-    monkeypatch.setattr(time, "thread_time", iter([0, 0, 2000, 2000, 2000]).__next__)
+    patch_own_thread(monkeypatch, time, "thread_time", iter([0, 0, 2000, 2000, 2000]).__next__)
     assert served.ask(m.SumUpStores()).unsampled == 0
     add(database, "default", 1)
     assert served.ask(m.SumUpStores()).events == 0

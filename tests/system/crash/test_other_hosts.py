@@ -11,6 +11,7 @@ import pyesdb
 from pyesdb import operations
 from pyesdb.engine.store.reading.sql_process import close_idle_processes
 from pyesdb.platform import locks
+from tests.support.own_thread import patch_own_thread
 
 
 @pytest.mark.parametrize("name", [".DS_Store", "._data", "lost+found", "desktop.ini"])
@@ -71,5 +72,5 @@ def test_locks_on_macos_use_the_struct_layout_of_macos(
 
     with monkeypatch.context() as patch:
         patch.setattr(locks, "_IS_MACOS", True)
-        patch.setattr(fcntl, "fcntl", kernel)
+        patch_own_thread(patch, fcntl, "fcntl", kernel)
         assert locks.is_byte_locked(0, 128) == (kind != fcntl.F_UNLCK)

@@ -2,6 +2,7 @@
 
 import os
 import tempfile
+import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import pyesdb
 from pyesdb import NewEvent, transfer
 from pyesdb.engine.node import directory
 from pyesdb.platform import IS_WINDOWS, files
+from tests.support.own_thread import patch_own_thread
 from tests.support.windows.processes import last_word, output_of, python, running
 
 pytestmark = [
@@ -50,7 +52,7 @@ def test_an_open_waits_for_a_holder_that_is_ending(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(directory, "RELEASE_WAIT_S", 100)
     with running(*python(HOLDER, "False")) as holder:
         last_word(holder)
-        monkeypatch.setattr(directory.time, "sleep", lambda _: holder.kill())
+        patch_own_thread(monkeypatch, time, "sleep", lambda _: holder.kill())
         pyesdb.open("data").close()
 
 
@@ -123,14 +125,14 @@ def test_a_file_that_another_program_has_open_delays_a_removal(
 def test_a_rename_waits_for_a_virus_scanner(monkeypatch: pytest.MonkeyPatch) -> None:
     Path("old").write_bytes(b"content")
     with open("old", "rb") as scanned:
-        monkeypatch.setattr(files.time, "sleep", lambda _: scanned.close())
+        patch_own_thread(monkeypatch, time, "sleep", lambda _: scanned.close())
         files.rename("old", "new")
         assert scanned.closed
     assert os.listdir() == ["new"]
 
 
 def test_a_deletion_waits_for_a_virus_scanner(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files.time, "sleep", lambda _: scanned.close())
+    patch_own_thread(monkeypatch, time, "sleep", lambda _: scanned.close())
     with ExitStack() as stack, files.temporary_directory(parent=Path.cwd()) as folder:
         scanned = stack.enter_context(open(folder / "first", "wb"))
         files.remove_file(folder / "first")

@@ -24,6 +24,7 @@ from pyesdb.model.calls import queries
 from pyesdb.runtime.concurrency.signals import HeadSignal, Signal, SyncWaiter
 from tests.support.contract.following import taken
 from tests.support.contract.tools import new_events, one, output_of, positions
+from tests.support.own_thread import patch_own_thread
 from tests.support.scale.tools import let_rest, node_of, store_files, threads
 
 pytestmark = pytest.mark.usefixtures("unrecorded")  # many events, and nothing new for the machine
@@ -701,7 +702,7 @@ def test_a_poller_whose_thread_cannot_start_raises_and_starts_on_the_next_call(
     def refused(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
-    monkeypatch.setattr(threading.Thread, "start", refused)
+    patch_own_thread(monkeypatch, threading.Thread, "start", refused)
     with pytest.raises(pyesdb.Unavailable, match="thread"):
         follower.get(SOON_S)
     assert runtime_of(store).changes.head.waiting == {}

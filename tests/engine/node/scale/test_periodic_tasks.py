@@ -1,5 +1,6 @@
 """What a node does by itself: one thread, started when needed, ended with the node."""
 
+import sys
 import threading
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
+from tests.support.own_thread import patch_own_thread
 from tests.support.scale.tools import node_of
 from tests.support.waiting import equals, until
 
@@ -134,7 +136,7 @@ def test_the_exit_of_the_interpreter_waits_for_no_task(monkeypatch: pytest.Monke
     duties, waits = PeriodicTasks(), list[object]()
     monkeypatch.setattr(duties._finished, "wait_for", lambda *args: waits.append(args))
     with monkeypatch.context() as patch, duties.running("idle", lambda: None, 3600):
-        patch.setattr("threading.Thread.join", lambda *args: waits.append(args))
-        patch.setattr("sys.is_finalizing", lambda: True)
+        patch_own_thread(patch, threading.Thread, "join", lambda *args: waits.append(args))
+        patch_own_thread(patch, sys, "is_finalizing", lambda: True)
         duties.stop()
     assert not waits
