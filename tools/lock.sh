@@ -34,5 +34,7 @@ lock lowest --resolution lowest-direct pyproject.toml --extra eventsourcing \
 # Not universal: pip evaluates markers for the machine that it runs on, also with --platform.
 python="--python-platform windows --python-version 3.15"
 lock windows -c requirements/check.txt pyproject.toml --extra server --extra backup requirements/windows.in
-npm install --silent --prefix requirements --package-lock-only --omit-lockfile-registry-resolved
+npm_command=install
+[ "${UPGRADE:-}" != --upgrade ] || npm_command=update
+npm $npm_command --silent --prefix requirements --package-lock-only --omit-lockfile-registry-resolved
 echo "requirements/package-lock.json"

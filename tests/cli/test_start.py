@@ -40,7 +40,7 @@ with pyesdb.open("data") as db:
 """
 UNWANTED = (
     "asyncio", "importlib.metadata", "rich", "socket", "ssl", "statistics", "subprocess", "tomllib",
-    "cryptography", "httpcore", "prometheus_client", "psutil",
+    "cryptography", "httpcore2", "prometheus_client", "psutil",
     "pyesdb.client", "pyesdb.cluster", "pyesdb.engine.node.backups", "pyesdb.engine.shipping",
     "pyesdb.engine.node.cluster.periods", "pyesdb.operations", "pyesdb.server", "pyesdb.transfer",
     "difflib", "pyesdb.config.keys", "pyesdb.engine.node.watching.feeds",

@@ -178,6 +178,7 @@ def test_a_store_is_never_given_to_a_second_tenant(database: pyesdb.Database) ->
         ({"columns": {"payload": "data"}}, "no field 'payload'"),
         ({"ignore_columns": "published"}, "list of names"),
         ({"time_zone": "Europe"}, "no time zone"),
+        ({"time_zone": "a/" * 1000 + "a"}, "no time zone"),
         ({"prefix": "../"}, "No store id"),
     ],
 )

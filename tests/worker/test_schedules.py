@@ -182,6 +182,7 @@ def test_a_changed_expression_applies_after_the_pending_tick(
         ({"cron": "0 0 */20 * 1#2"}, "never due"),
         ({"tz": "Berlin"}, "time zone 'Berlin' is unknown"),
         ({"tz": "Europe"}, "time zone 'Europe' is unknown"),
+        ({"tz": "a/" * 1000 + "a"}, "time zone 'a/a/.* is unknown"),
         ({"tz": ""}, "time zone '' is unknown"),
         ({"tz": None}, "time zone None is unknown"),
         ({"after": datetime(2030, 1, 1)}, "after"),  # noqa: DTZ001

@@ -246,5 +246,5 @@ def test_the_theme_and_the_zone_are_remembered(admin: Browser, store: pyesdb.Sto
     page = admin.submit(page.one("#preferences"), theme="dark", zone="Asia/Tokyo")
     assert page.one("html")["data-theme"] == "dark"
     assert (page.one(".day").text[:14], page.one("time").text) == ("Fri 1 Feb 2013", "08:30")
-    for zone in ("Mars/Base", "../x", "Asia", "a\0"):
+    for zone in ("Mars/Base", "../x", "Asia", "a\0", "a/" * 1000 + "a"):
         assert admin.submit(page.one("#preferences"), zone=zone).status == 400

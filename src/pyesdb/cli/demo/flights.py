@@ -1,8 +1,8 @@
 """Turns rows of flights.csv into events, in order of time.
 
 Event times are UTC. The clock times in the data are local: New York's for departures, and the
-destination's for arrivals. A time zone for each airport would need tzdata, which a wheel cannot
-rely on. So no clock time is used directly:
+destination's for arrivals. The file does not say the airports' time zones, so no clock time is
+used directly:
 
     scheduled   time_hour (UTC in the data) + minute
     planned     the day's midnight in New York, as time_hour - hour: the plan of a day is known then
