@@ -863,7 +863,7 @@ def test_the_state_of_a_deleted_stream_is_not_used_after_a_new_append(own_store:
 def test_no_snapshot_is_stored_for_a_stream_that_was_deleted_during_the_decision(
     own_store: Any, rival: Any, kept: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # This tests the client's own check for a deletion, which a cluster of version 6 needs.
+    # This tests the client's own check for a deletion, which a cluster of 0.7.0 may need.
     monkeypatch.setattr("pyesdb.api.decisions._mark_decision", lambda command, *_: command)
     monkeypatch.setattr("pyesdb.engine.machine.snapshots._precedes_deletion", lambda *_: False)
     own_store.append("s", [sold(0), sold(1)])

@@ -12,8 +12,6 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, Decider, NewEvent, RecordedEvent, operations, select
-from pyesdb.engine.machine.append import begins_empty
-from pyesdb.model.refusals import not_upgraded_error
 from pyesdb.transfer import ImportResult, TruncatedExport, copy_events, export_events, import_events
 from tests.support.server.tools import serving
 
@@ -141,9 +139,8 @@ def test_a_moved_store_gives_the_same_answers(
     assert target.state(ACCOUNT, "emptied") == source.state(ACCOUNT, "emptied")
 
 
-@pytest.mark.parametrize("is_upgraded", [True, False])
 def test_a_move_continues_after_a_failure_of_each_write(
-    db: pyesdb.Database, source: pyesdb.Store, monkeypatch: pytest.MonkeyPatch, is_upgraded: bool
+    db: pyesdb.Database, source: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(source)
     submit = pyesdb.Store._submit
@@ -154,8 +151,6 @@ def test_a_move_continues_after_a_failure_of_each_write(
         writes_left -= 1
         if writes_left == -1:
             raise KeyboardInterrupt
-        if not is_upgraded and begins_empty(arguments[1]):
-            raise not_upgraded_error(7, 6)
         return submit(*arguments, **options)
 
     monkeypatch.setattr(pyesdb.Store, "_submit", fail_once)

@@ -22,7 +22,6 @@ from pyesdb.worker.consumers.deploys import format_selector, is_superseded
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, counted, result_of
-from tests.support.worker.renaming import refuse_version_7
 
 Command = Callable[..., Any]
 
@@ -361,16 +360,6 @@ def test_an_old_worker_cannot_create_a_removed_consumer_again(rig: Harness) -> N
     store.remove_subscription("post")  # leaves no mark
     result_of(declare("post").run_until_idle())
     assert [position for _, position in rig.handled] == [1, 2, 1, 2]
-
-
-def test_a_cluster_that_is_not_upgraded_removes_a_consumer_without_a_mark(
-    local: Harness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    refuse_version_7(monkeypatch)
-    fill(local, a="E")
-    consuming(local, "mails").run_until_idle()
-    assert local.worker().remove_consumer("mails") == ["t-a"]
-    assert (local.db.store("t-a").subscriptions(), "left no mark" in caplog.text) == ([], True)
 
 
 def test_a_consumer_is_not_removed_until_its_leases_end(local: Harness) -> None:

@@ -15,9 +15,9 @@ from tests.support.worker.renaming import (
     Paid,
     append,
     names,
-    refuse_version_7,
     release,
     skip,
+    store_losses,
 )
 
 
@@ -135,7 +135,7 @@ def test_a_recorded_loss_stays_after_the_upgrade(
 ) -> None:
     new = skip(local, "t-1")
     with monkeypatch.context() as patch:
-        refuse_version_7(patch)
+        store_losses(patch)
         new.run_until_idle()
     new.run_until_idle()
     assert [entry.loss for entry in new.behind("mails")] == ["skipped"]

@@ -10,7 +10,6 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import projection_holds, projection_records, scavenging
-from pyesdb.engine.node.node import Node
 from pyesdb.projections import HandlerFailed, Projection
 from pyesdb.server.access.rights import Identity
 from pyesdb.worker import Worker
@@ -188,23 +187,6 @@ def test_a_record_adds_no_event_and_drops_purged_stores(data_dir: Path, tmp_path
         [record] = list_records(db)
         assert record.checkpoints == {db.store("t-1").info().incarnation: 1}
         assert pyesdb.operations.verify_catalog(db).ok
-
-
-@pytest.mark.slow
-def test_a_running_worker_is_recorded_once_the_cluster_is_upgraded(
-    local: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    attempts: list[object] = []
-    with monkeypatch.context() as patch:
-        patch.setattr(Node, "machine", lambda _: attempts.append(None) or 6)
-        create_worker(local).run_until_idle()
-        hide_event(store := local.db.create_store("t-1"))
-        assert scavenge(store) == (1, ())
-        attempts.clear()
-        with local.running(create_worker(local)):
-            local.until(lambda: attempts)
-            patch.undo()
-            local.until(lambda: list_records(local.db))
 
 
 def test_a_replaced_projection_holds_nothing(local: Harness) -> None:

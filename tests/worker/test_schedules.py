@@ -17,7 +17,6 @@ from pyesdb import NewEvent, select
 from pyesdb.api.for_workers import store_backend
 from pyesdb.engine.machine import claiming_new
 from pyesdb.engine.node.upkeep.commit_detector import CommitDetector
-from pyesdb.engine.store.writing import proposer
 from pyesdb.model import commands as c
 from pyesdb.model.calls import validation
 from pyesdb.model.ticks import ScheduledTick, append_tick, to_series
@@ -400,17 +399,11 @@ def test_a_schedule_needs_only_the_rights_of_a_consumer(local: Harness, clock: F
 
 
 @pytest.mark.slow
-def test_a_cluster_runs_a_schedule_after_its_upgrade(
-    served: Served, tmp_path: Path, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_cluster_runs_a_schedule(served: Served, tmp_path: Path, clock: FrozenClock) -> None:
     with pyesdb.open(served.url(1), timeout=60) as db:
         rig = Harness(db, served.url(0), tmp_path, is_async=False)
         stores, ticks = [db.create_store(f"t-{number}") for number in range(3)], Ticks(rig)
         served.nodes.catch_up()
-        with monkeypatch.context() as patch:
-            patch.setattr(proposer, "SCHEDULES_SINCE", 99)
-            with pytest.raises(pyesdb.NewerFormat, match="pyesdb cluster upgrade"):
-                ticks.run()
         clock.set(january(3))  # a cluster's log ignores this clock, so the ticks must be past
         first, second = [ticks.declare(after=january(1, 0)) for _ in range(2)]
         with rig.running(first), Harness(db, None, tmp_path, is_async=False).running(second):

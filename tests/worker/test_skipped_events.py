@@ -1,4 +1,4 @@
-"""Below machine version 7, events that were passed under a new name are the loss "skipped"."""
+"""Events that were passed under a new name before machine version 7 are the loss "skipped"."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -19,17 +19,17 @@ from tests.support.worker.renaming import (
     Paid,
     append,
     names,
-    refuse_version_7,
     release,
     skip,
+    store_losses,
 )
 
 Command = Callable[..., Any]
 
 
 @pytest.fixture(autouse=True)
-def _refuse_queueing(monkeypatch: pytest.MonkeyPatch) -> None:
-    refuse_version_7(monkeypatch)
+def _store_losses(monkeypatch: pytest.MonkeyPatch) -> None:
+    store_losses(monkeypatch)
 
 
 def losses(worker: Any, name: str = "mails") -> dict[str, int]:

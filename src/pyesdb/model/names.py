@@ -25,8 +25,6 @@ SYSTEM = "$system"
 
 SCHEDULE_PREFIX = "$schedule:"
 """Begins the name of each stream that holds the ticks of a schedule; see `model.ticks`."""
-SCHEDULES_SINCE = 7
-"""The first machine version that accepts an append to such a stream."""
 
 _FORBIDDEN = compile_lazily("[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 _STORE_ID = re.compile(r"[a-z][a-z0-9_-]{0,62}\Z")

@@ -6,7 +6,6 @@ a crash. No write hides an event that the target has, except for a limit that th
 
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import datetime
 from typing import Literal
 
 import msgspec
@@ -14,7 +13,6 @@ import msgspec
 import pyesdb
 from pyesdb.model.calls.queries import allow_stale_reads
 from pyesdb.model.error_text import named
-from pyesdb.transfer.created import ADJUSTMENT_MAX, read_clock
 from pyesdb.transfer.export_format import decode_metadata, is_json_text
 from pyesdb.transfer.limits import Stream, TargetStreams, find_stream
 from pyesdb.transfer.sources import SourceEvent
@@ -195,8 +193,8 @@ class StreamCarrier:
         )
 
     @allow_stale_reads()
-    def begin(self, oldest: datetime | None) -> None:
-        """Store what precedes the events. `oldest` is the first `created` that the run keeps."""
+    def begin(self) -> None:
+        """Store what precedes the events."""
         store = self._store
         if self._managed is not None:
             _check_manage(store, self._managed)
@@ -205,24 +203,15 @@ class StreamCarrier:
                 store.tombstone_stream(name, expected=pyesdb.StreamState.NO_STREAM, missing_ok=True)
             if self._has_erased and record.snapshots:
                 advance(store, self._to_mark(record, _CREATED), 1)
-        is_recent = oldest is None or oldest > read_clock() - ADJUSTMENT_MAX
         for record in self._beginnings:
             name, first = record.stream, record.first_version
             if not self._find_next_version(name):
-                self._create(name, first, None if is_recent else oldest)
+                store.append_many([pyesdb.Append(name, [], first_version=first)])
             self._store_custom(record)
             if record.is_revived:
                 store.delete_stream(name, expected=first - 1)
             elif store.stream_info(name).count:
                 store.truncate_stream(name, before_version=first)
-
-    def _create(self, stream: str, first_version: int, created: datetime | None) -> None:
-        try:
-            self._store.append_many([pyesdb.Append(stream, [], first_version=first_version)])
-        except pyesdb.RequestError, pyesdb.NewerFormat:  # machine version 6 needs an event
-            event = pyesdb.NewEvent(PLACEHOLDER)
-            start = pyesdb.Append(stream, event, first_version=first_version - 1, created=created)
-            self._store.append_many([start])
 
     @allow_stale_reads()
     def finish(self) -> None:

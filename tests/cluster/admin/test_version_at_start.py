@@ -25,6 +25,7 @@ from tests.support.cluster.later_node import know_later
 from tests.support.cluster.lost_logs import recover
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.serving import Cluster, stop_together, wait_until_healthy
+from tests.support.contract.deleting import is_deletion_a_conflict
 from tests.support.contract.erasing import found
 from tests.support.waiting import equals, until
 
@@ -97,7 +98,7 @@ def test_an_old_cluster_is_raised_only_when_all_members_support_the_version(
         opening = pool.submit(old.open)
         try:
             until(lambda: "Restart all nodes together" in caplog.text)
-            assert "node b does not answer and node c supports only version 5" in caplog.text
+            assert "node b does not answer and node c supports only version 6" in caplog.text
             members.update(b=MIN_VERSION)
             until(lambda: "but node c supports only" in caplog.text)
             assert not opening.done()
@@ -107,6 +108,26 @@ def test_an_old_cluster_is_raised_only_when_all_members_support_the_version(
             members.update(b=MIN_VERSION, c=MIN_VERSION)
         opening.result()
     assert [node_of(db).machine() for db in old.databases] == [MIN_VERSION] * 3
+
+
+def test_a_cluster_of_version_6_follows_the_new_rules_once_it_serves(
+    program: Path, data_dir: Path, members: object
+) -> None:
+    nodes = Nodes(data_dir, first_version=6)
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(cluster_version, "MIN_VERSION", 6)
+            nodes.open()
+        nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
+        assert versions(nodes, "shop") == {6}
+        nodes.close()
+        nodes.open()
+        store = nodes.databases[1].store("shop")
+        store.append_many([pyesdb.Append("empty", [], first_version=2)])
+        assert is_deletion_a_conflict(store, "after")
+        assert versions(nodes, "shop") == {MIN_VERSION}
+    finally:
+        nodes.discard()
 
 
 def test_a_later_release_raises_an_old_cluster_no_further(

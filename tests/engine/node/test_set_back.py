@@ -67,7 +67,12 @@ def test_a_replacement_needs_no_room_for_another_store(data_dir: Path, backup: P
 @pytest.fixture
 def without_records(unrecorded: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Redact as before format 7. A replay would write the records."""
-    monkeypatch.setattr(erasure_audit, "ERASURES_SINCE", 99)
+
+    def audit(system: Any, stream: str, version: int, kind: str, data: Any) -> int:
+        del data[erasure_audit.RECORDED]
+        return catalog.append_to_catalog(system, stream, version, kind, data)
+
+    monkeypatch.setattr(erasure_audit, "append_to_catalog", audit)
     monkeypatch.setattr(erasures, "is_recording", lambda _: False)
 
 

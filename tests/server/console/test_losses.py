@@ -25,7 +25,7 @@ from tests.support.server.http import http_client
 from tests.support.server.tools import serving
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, probe
-from tests.support.worker.renaming import refuse_version_7
+from tests.support.worker.renaming import store_losses
 from tests.support.worker.reported import release_projections
 
 if TYPE_CHECKING:
@@ -165,7 +165,7 @@ def check_pages(browser: Browser, shop: Shop, name: str, command: str, pill: str
 def test_a_loss_shows_everywhere_until_its_remedy_has_run(
     browser: Browser, shop: Shop, kind: LossKind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    refuse_version_7(monkeypatch)  # or the worker would queue the skipped events
+    store_losses(monkeypatch)  # or the worker would queue the skipped events
     worker, name = shop.cause(kind), "receipts" if kind == "skipped" else "counts"
     is_rebuilt = kind in REBUILDABLE - {"code", "erased"}
     remedy = f"--rebuild {name} --outdated" if is_rebuilt else f"--accept-loss {name}"

@@ -6,8 +6,10 @@ from typing import Any
 import pytest
 
 from pyesdb import EventTypes, NewEvent
-from pyesdb.model import commands as c
-from pyesdb.model.refusals import not_upgraded_error
+from pyesdb.api import requests
+from pyesdb.api.for_workers import store_backend
+from pyesdb.runtime.concurrency.blocking import result_of as awaited
+from pyesdb.worker.consumers import polling, skips
 from tests.support.worker.harness import Harness, result_of
 
 
@@ -50,13 +52,29 @@ def names(store: Any) -> list[str]:
     return [info.name for info in store.subscriptions()]
 
 
-def refuse_version_7(patch: pytest.MonkeyPatch) -> None:
-    """Refuse the commands of a deploy, as a cluster does that is not upgraded."""
-    build = c.with_digest
+def store_losses(patch: pytest.MonkeyPatch) -> None:
+    """Store the first skipped position instead of queueing, as before machine version 7."""
+    settle, stored = skips.settle_skips, []
 
-    def build_or_refuse(kind: Any, *arguments: Any, **fields: Any) -> Any:
-        if kind in (c.QueueSkipped, c.RetireSubscription):
-            raise not_upgraded_error(7, 6)
-        return build(kind, *arguments, **fields)
+    async def store_loss(plan: Any, store: Any, row: Any, records: Any) -> None:
+        backend = await awaited(store_backend(store))
+        for record in records:
+            pages = [p async for p in skips._find_skipped(plan, store, record.select, row.cursor)]
+            if pages:
+                command = requests.save_subscription(
+                    f"{record.name}-loss",
+                    record.select,
+                    record.position,
+                    exist_ok=False,
+                    settings={},
+                    custom={**record.custom, "first": pages[0][0]},
+                )
+                await awaited(backend.submit(command))
+                stored.append(store.id)
 
-    patch.setattr(c, "with_digest", build_or_refuse)
+    async def settle_with_new_losses(plan: Any, store: Any) -> bool:
+        count = stored.count(store.id)
+        return await settle(plan, store) or stored.count(store.id) > count
+
+    patch.setattr(skips, "_queue_events", store_loss)
+    patch.setattr(polling, "settle_skips", settle_with_new_losses)

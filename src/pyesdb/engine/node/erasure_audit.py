@@ -8,7 +8,6 @@ from pyesdb.engine.node.catalog.streams import read_events
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.console_records import ACTION_PREFIX
-from pyesdb.model.erasures import ERASURES_SINCE
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.versions import ANY
 from pyesdb.runtime.telemetry.log import store_logger as logger
@@ -22,9 +21,8 @@ RECORDED = "recorded"
 
 def audit_erasure(node: Context, runtime: StoreRuntime, kind: str, **fields: object) -> None:
     """Audit an erasure, after its last record. The fields must contain no name and no value."""
-    data = {"incarnation": runtime.incarnation, **fields}
-    if runtime.applier.next_machine_version >= ERASURES_SINCE:
-        data[RECORDED] = runtime.peek(lambda reader: read_last_time(reader.all))
+    recorded = runtime.peek(lambda reader: read_last_time(reader.all))
+    data = {"incarnation": runtime.incarnation, **fields, RECORDED: recorded}
     append_to_catalog(node.system, ACTION_PREFIX + runtime.store_id, ANY, kind, data)
 
 
@@ -34,8 +32,7 @@ def audit_tombstone(node: Context, runtime: StoreRuntime) -> None:
     After a failure or a crash, `complete_audit` adds the entry.
     """
     try:
-        if runtime.applier.next_machine_version >= ERASURES_SINCE:
-            audit_erasure(node, runtime, STREAMS_ERASED, streams=1)
+        audit_erasure(node, runtime, STREAMS_ERASED, streams=1)
     except PyesdbError as error:
         logger.info("A scavenge will audit the tombstone in store %s: %s", runtime.store_id, error)
 

@@ -28,11 +28,8 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import APPEND_BYTES_MAX
-from pyesdb.model.refusals import not_upgraded_error
 
 STREAM = "$projections"
-RECORDS_SINCE = 7
-"""A node of an earlier machine version would ignore the records."""
 DIRECTORY_S, SERVER_S = 1.0, 60.0
 """How often a running worker records its checkpoints. A server also has the worker's reports."""
 _COMMIT_S = 5.0
@@ -151,8 +148,6 @@ def _get_writable(request: RecordProjections | RemoveProjection) -> frozenset[st
 
 
 def _change_records(node: Node, change: Callable[[Records], Records]) -> None:
-    if node.machine() < RECORDS_SINCE:
-        raise not_upgraded_error(RECORDS_SINCE, node.machine())
     while True:
         records, revision = read_records(node)
         if (changed := change(records)) == records:

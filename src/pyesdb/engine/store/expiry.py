@@ -97,7 +97,7 @@ class Expiry:
     def is_due(self) -> bool:
         """Whether a check may find an expired event. This needs no query."""
         store, applier = self._store, self._store.applier
-        may_have_limit = applier.is_open and applier.machine_version < DUE_EXPIRY_SINCE
+        may_have_limit = applier.is_open and applier.file_version < DUE_EXPIRY_SINCE
         if not (self.has_limit or may_have_limit) or self._is_stopped:
             return False
         return self._checked != (applier.newest_entry, store.config) or now_us() > self._due_at
@@ -127,7 +127,7 @@ class Expiry:
         With many tenants, most reads follow a pause, and a second query would double their cost.
         """
         applier = self._store.applier
-        if applier.knows_last_read(reader) and applier.machine_version >= DUE_EXPIRY_SINCE:
+        if applier.knows_last_read(reader) and applier.file_version >= DUE_EXPIRY_SINCE:
             return self.has_limit
         return self.detect_limit(reader)
 

@@ -24,10 +24,8 @@ from pyesdb.engine.store.offline.draft_erasure import Erasures
 from pyesdb.engine.store.reader import open_file
 from pyesdb.model.continuous_backup import ErasureCounts, Undo
 from pyesdb.model.durations import LAST_US, to_datetime
-from pyesdb.model.erasures import ERASURES_SINCE
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import ConflictError, Corrupt, PyesdbError
-from pyesdb.model.refusals import not_upgraded_error
 from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 _ATTACHED = "later_erasures"
@@ -108,20 +106,13 @@ def read_store(node: Node, record: c.Record) -> Erasures:
         return draft_erasure.read_file(draft.file, keys)
 
 
-def repeat(
-    node: Node, path: Path, keys: Keys, later: Erasures, *, undo: Undo = False
-) -> ErasureCounts:
+def repeat(path: Path, keys: Keys, later: Erasures, *, undo: Undo = False) -> ErasureCounts:
     """Check that no record is lost, and give a draft those that it lacks."""
-    last_time = max(later.known, later.needed)
-    if not last_time:
+    if not (later.known or later.needed):
         return ErasureCounts()
     is_lost = later.needed > max(later.known, draft_erasure.read_file(path, keys).known)
     if is_lost and undo is not True:
         raise _lost_records_error(later.needed)
-    if node.replication is not None and node.machine() < ERASURES_SINCE:
-        if not later.known:  # only redactions of 0.6.0, which the caller undoes
-            return ErasureCounts()
-        raise not_upgraded_error(ERASURES_SINCE, node.machine())
     return draft_erasure.repeat(path, keys, later, undo=undo)
 
 

@@ -19,7 +19,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
-MIN_VERSION = 6
+MIN_VERSION = 7
 """The lowest machine version at which a cluster runs. Later ones need `pyesdb cluster upgrade`."""
 _CATCH_UP_S = 10.0
 """An election takes up to 8 s."""
