@@ -64,9 +64,9 @@ def imported(folder: Path, package: str = "") -> set[str]:
 @pytest.mark.parametrize(
     ("program", "words", "modules_max", "unwanted"),
     [
-        (COMMAND, ["--help"], 100, ("apsw", "pyesdb.engine", "pyesdb.cli.commands")),
-        (COMMAND, ["append", "--data", "data", "s", "E"], 252, ("pyesdb.cli.commands.read",)),
-        (SCRIPT, [], 232, ("click", "pyesdb.cli")),
+        (COMMAND, ["--help"], 20, ("apsw", "msgspec", "pyesdb.engine", "pyesdb.cli.commands")),
+        (COMMAND, ["append", "--data", "data", "s", "E"], 255, ("pyesdb.cli.commands.read",)),
+        (SCRIPT, [], 235, ("click", "pyesdb.cli")),
     ],
     ids=["help", "append", "script"],
 )
@@ -76,7 +76,7 @@ def test_a_short_program_imports_few_modules(
     """Each module of the package costs a start about half a millisecond."""
     run(tmp_path, RECORD_IMPORTS + program, *words)
     assert imported(tmp_path) & {*UNWANTED, *unwanted} == set()
-    assert 50 < len(imported(tmp_path, "pyesdb")) <= modules_max
+    assert 10 < len(imported(tmp_path, "pyesdb")) <= modules_max
 
 
 @pytest.mark.parametrize(

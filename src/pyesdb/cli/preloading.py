@@ -11,7 +11,7 @@ _LIBRARY = (
     "api", "client", "config", "deciders", "embedded", "engine", "model", "runtime", "types",
     "wire",
 )  # fmt: skip
-"""The packages that `import pyesdb` loads."""
+"""The packages behind the names of `pyesdb`."""
 _WEBHOOKS = "pyesdb.operations.webhook"
 """Only `sub push` uses the modules with this prefix, and their HTTP client is slow to import."""
 

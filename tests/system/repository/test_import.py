@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 UNWANTED = (
     "click", "rich", "asyncio", "importlib.metadata", "http.server", "http.client", "socketserver",
     "sqlite3",
@@ -44,9 +46,11 @@ def test_import_starts_no_thread_and_touches_no_signal() -> None:
     assert run(code).strip() == "1"
 
 
-def test_logging_is_silent_until_asked_for() -> None:
+@pytest.mark.parametrize("module", ["api.sync.database", "deciders.state_changes"])
+def test_logging_is_silent_until_asked_for(module: str) -> None:
     code = (
-        "import logging, pyesdb\n"
+        "import logging\n"
+        f"import pyesdb.{module}\n"
         "print([type(h).__name__ for h in logging.getLogger('pyesdb').handlers])\n"
         "print(logging.getLogger().handlers)"
     )

@@ -288,6 +288,8 @@ def _reset_in_child(reason: str, error: Forked) -> None:
 def _register_hooks() -> None:
     # A fork calls the last hook first. The hook of thread pools blocks `submit`, which a sweep
     # (`store.writing.pool`) calls inside SQLite, so that hook must be registered before this one.
+    # So must the hook of `logging`, because a thread inside SQLite may log.
+    import_module("logging")
     import_module("concurrent.futures.thread")
     on_fork(
         before=_before_fork,

@@ -26,7 +26,7 @@ class _DamageRecord(msgspec.Struct):
 def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:
     """Call `checking.repair.try_repair`. The import is lazy, because few processes need it."""
     with importing():
-        from pyesdb.engine.store.checking import repair
+        from pyesdb.engine.store.checking import repair  # noqa: PLC0415
 
     return repair.try_repair(path, read_only=read_only)
 

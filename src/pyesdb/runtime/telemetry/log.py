@@ -11,8 +11,8 @@ from contextvars import ContextVar
 from time import monotonic
 from typing import Self
 
-logger = logging.getLogger("pyesdb")
-logger.addHandler(logging.NullHandler())
+from pyesdb.model.root_logger import logger
+
 backup_logger = logger.getChild("backup")
 client_logger = logger.getChild("client")
 cluster_logger = logger.getChild("cluster")

@@ -41,7 +41,7 @@ sys.modules["pyesdb"].__path__ = [package]
 from pyesdb.engine.sqlite.sandbox import main
 main()
 """
-"""The child's program. It skips `pyesdb/__init__.py`, whose imports would double its start time."""
+"""The child's program. It loads this copy of the package, and skips `pyesdb/__init__.py`."""
 
 
 class SqlProcess:
