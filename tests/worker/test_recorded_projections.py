@@ -3,6 +3,7 @@
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,7 @@ from pyesdb.engine.node import projection_holds, projection_records, scavenging
 from pyesdb.projections import HandlerFailed, Projection
 from pyesdb.server.access.rights import Identity
 from pyesdb.worker import Worker
+from pyesdb.worker.projections import recording
 from tests.support.cli.fixtures import run_here
 from tests.support.server.tools import serving
 from tests.support.summaries import close_stores, is_quiet
@@ -187,6 +189,66 @@ def test_a_record_adds_no_event_and_drops_purged_stores(data_dir: Path, tmp_path
         [record] = list_records(db)
         assert record.checkpoints == {db.store("t-1").info().incarnation: 1}
         assert pyesdb.operations.verify_catalog(db).ok
+
+
+def list_warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [text for text in caplog.messages if "cannot record its projections" in text]
+
+
+@pytest.mark.parametrize("error", [pyesdb.NewerFormat, pyesdb.Unavailable, pyesdb.DiskFull])
+def test_a_worker_reports_a_refused_record_until_it_succeeds(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, error: Any
+) -> None:
+    refuse = Mock(side_effect=error("Not now."))
+    monkeypatch.setattr(recording, "RETRY_S", 0.01)
+    worker = create_worker(local)
+    with monkeypatch.context() as patch:
+        patch.setattr(projection_records, "_change_records", refuse)
+        with local.running(worker):
+            local.until(lambda: refuse.call_count > 2)
+            assert worker.status().recording_error == f"{error.__name__}: Not now."
+            assert "pyesdb_worker_unrecorded 1.0" in worker.metrics()
+            patch.undo()
+            local.until(lambda: worker.status().recording_error is None)
+            assert len(list_records(local.db)) == 1
+            assert "pyesdb_worker_unrecorded 0.0" in worker.metrics()
+    [warning] = list_warnings(caplog)
+    assert warning.endswith("Not now.")
+
+
+def test_an_outage_after_the_first_record_is_not_reported(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    refuse = Mock(side_effect=pyesdb.Unavailable("Not now."))
+    monkeypatch.setattr(recording, "RETRY_S", 0.01)
+    monkeypatch.setattr(projection_records, "DIRECTORY_S", 0.01)
+    with local.running(worker := create_worker(local)):
+        local.until(lambda: list_records(local.db))
+        monkeypatch.setattr(projection_records, "_change_records", refuse)
+        hide_event(local.db.create_store("t-1"))
+        local.until(lambda: refuse.call_count > 1)
+        assert worker.status().recording_error is None
+    assert list_warnings(caplog) == []
+
+
+@pytest.mark.parametrize("reader", ["handle", "token"])
+def test_a_worker_that_may_only_read_runs_and_says_that_it_is_not_recorded(
+    local: Harness, caplog: pytest.LogCaptureFixture, reader: str
+) -> None:
+    local.db.create_store("t-1").append("s", NewEvent("E"))
+    identity = Identity("reader", ("t-*",), frozenset({"read"}))
+    with ExitStack() as stack:
+        if reader == "token":
+            target = stack.enter_context(serving(local.db, authenticate=lambda _: identity)).url()
+        else:
+            target = stack.enter_context(pyesdb.open(local.target, read_only=True))
+        worker = Worker(target, prefix="t-")
+        worker.projection(local.projection(), into=local.into)
+        with local.running(worker):
+            local.until(lambda: local.count("t-1") and worker.status().recording_error)
+            assert worker.status().recording_error.startswith("AccessDenied")
+            assert worker.status().ready
+    assert (len(list_warnings(caplog)), list_records(local.db)) == (1, [])
 
 
 def test_a_replaced_projection_holds_nothing(local: Harness) -> None:

@@ -100,6 +100,9 @@ class WorkerStatus:
     """The consumers and projections that lack events, until a rebuild or `Worker.accept_loss`."""
     schedules: tuple[ScheduleStatus, ...] = ()
     """The declared schedules."""
+    recording_error: str | None = None
+    """Why the worker cannot record its projections in the database. Until it can, a scavenge may
+    remove events that they have not read."""
 
 
 @dataclass(frozen=True)

@@ -21,6 +21,7 @@ from pyesdb.model.access import matches
 from pyesdb.model.calls.administration import ListHolds, RecordProjections, RemoveProjection
 from pyesdb.model.calls.worker_reports import PLANS_MAX
 from pyesdb.model.errors import (
+    AccessDenied,
     LimitExceeded,
     NotFound,
     StreamNotFound,
@@ -81,6 +82,8 @@ def read_records(node: Node) -> tuple[Records, int]:
 def record_projections(node: Node, request: RecordProjections) -> float:
     """Answer `RecordProjections`."""
     writable = _get_writable(request)
+    if not writable:
+        raise AccessDenied("Access denied: recording projections needs the right 'write'.")
     reports_are_visible = request.writable is not None
     is_running = request.is_running and not reports_are_visible
     replaced_names = {name for item in request.projections for name in item.replaces}
@@ -103,8 +106,7 @@ def record_projections(node: Node, request: RecordProjections) -> float:
             raise _build_limit_error(PLANS_MAX, count)
         return list(by_key.values())
 
-    if writable:
-        _change_records(node, change)
+    _change_records(node, change)
     return SERVER_S if reports_are_visible else DIRECTORY_S
 
 

@@ -14,12 +14,12 @@ from pyesdb.model.errors import (
     AccessDenied,
     DatabaseClosed,
     Forked,
-    NewerFormat,
     OutcomeUnknown,
     PyesdbError,
     RequestError,
     Unavailable,
 )
+from pyesdb.projections.checkpoints.failures import describe_error
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.concurrency.signals import EitherWaiter
@@ -52,6 +52,8 @@ class ProjectionRecorder:
         self._recorded: RecordProjections | None = None
         self._retry_pauses = Backoff(RETRY_S, RETRY_MAX_S)
         self._stopped = False
+        self.error: str | None = None
+        """See `WorkerStatus.recording_error`."""
 
     def on_turn_end(self) -> None:
         """Note that a checkpoint may have moved."""
@@ -87,16 +89,33 @@ class ProjectionRecorder:
             return RETRY_S
         try:
             pause_s = await result_of(self._backend.administer(request))
-        except AccessDenied, DatabaseClosed, Forked:  # a read-only database is not scavenged
+        except DatabaseClosed, Forked:  # the run ends with this error
             return RETRY_MAX_S
         except PyesdbError as error:
-            if not isinstance(error, NewerFormat | Unavailable | OutcomeUnknown):
-                logger.warning("The worker could not record its projections: %s", error)
+            self._report(error)
+            if isinstance(error, AccessDenied):  # a later turn asks again
+                return RETRY_MAX_S
             self._is_due = True
             return self._retry_pauses.take()
+        if self.error is not None:
+            logger.info("The worker has recorded its projections.")
+        self.error = None
         self._recorded = request
         self._retry_pauses.reset()
         return max(pause_s, PAUSE_PER_STORE_S * len(tenants))
+
+    def _report(self, error: PyesdbError) -> None:
+        """Show a failure in the status, and log the first one of a series."""
+        is_outage = isinstance(error, Unavailable | OutcomeUnknown)
+        if is_outage and self._recorded is not None:  # older checkpoints only keep more events
+            return
+        if self.error is None:
+            logger.warning(
+                "The worker cannot record its projections, so a scavenge may remove events that "
+                "they have not read: %s",
+                error,
+            )
+        self.error = describe_error(error)
 
     def _build_request(self, tenants: Iterable[Tenant], *, is_running: bool) -> RecordProjections:
         checkpoints: dict[str, dict[int, int]] = {plan.name: {} for plan in self._plans}
