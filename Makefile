@@ -20,7 +20,7 @@ export PATH := $(PATH):$(CURDIR)/$(BIN):$(CURDIR)/$(VENV)/minio/bin
 MAKEFLAGS += --no-print-directory
 
 .PHONY: help demo demo-cluster test lint ci check release-check matrix docs wheel suite backends \
-	encryption lowest deploy combinations windows mutants stress chaos bench golden dist format generated lock clean \
+	encryption lowest deploy combinations windows mutants stress chaos bench golden dist format generated lock forget clean \
 	installed nats minio s3-servers java
 
 help: ## list the targets
@@ -34,12 +34,24 @@ demo-cluster: nats $(VENV)/.test $(VENV)/.demo ## run the demo on three nodes, a
 
 # --- tests and checks ------------------------------------------------------------------------
 
+# These three skip each command and each test that has passed on the same tree. A target that is
+# called by itself always runs.
+ci check release-check: export STAMPED = yes
+once_in = $(if $(STAMPED),$1/bin/python tools/stamps.py $(PART) --)
+ONCE    = $(call once_in,$(VENV))
+# A part depends on all files, unless it ignores some. Each of its slices has its own stamp.
+SLICES ?= 1
+PART    =
+suite lowest stress: private PART = --slices=$(SLICES)
+backends: private PART = --slices=$(SLICES) --ignore='docs/**' --ignore='*.md'
+
 # Many tests wait for other processes, so there are more workers than cores.
 JOBS     ?= 4
 PARALLEL  = -n $(JOBS) --dist worksteal
 # In a check, a test fails if it lacks something that the check has installed.
 CHECKED   = -m pytest -q $(PARALLEL) --durations=10 $(addprefix --require=,nats postgresql history s3)
-PYTEST    = $(BIN)/python $(CHECKED) --require=libraries --require=web --require=redis
+pytest_in = $(call once_in,$1) $1/bin/python $(CHECKED) $(if $(STAMPED),-p tests.support.passed --except-passed)
+PYTEST    = $(call pytest_in,$(VENV)) --require=libraries --require=web --require=redis
 USUAL     = --target=sync --target=async --target=remote
 KINDS     = $(addprefix --kind=,created recovered restored copied idle replicated)
 
@@ -61,29 +73,30 @@ check: installed $(VENV)/.demo ## also the slow tests, the manual, the wheel and
 
 release-check: installed $(VENV)/.demo .venv-deploy/.made s3-servers java ## every test, every backend, and the oldest libraries
 	$(MAKE) -k -j2 lint docs wheel
-	$(BIN)/python tools/try_encryption.py
-	$(MAKE) -k suite encryption backends MARKS='$(UP_TO_LONG)' OPTIONS='--require=deploy --require=java --replay=1'
+	$(ONCE) $(BIN)/python tools/try_encryption.py
+	$(MAKE) -k suite encryption backends SLICES=12 MARKS='$(UP_TO_LONG)' OPTIONS='--require=deploy --require=java --replay=1'
 	$(MAKE) combinations MARKS='smoke and $(UP_TO_SLOW)'
 	$(PYTEST) -m timed -n 0
-	$(MAKE) lowest
-	$(MAKE) -k windows stress MINUTES=1 ON_WINDOWS=tests/system/windows
+	$(MAKE) lowest SLICES=3
+	$(MAKE) -k windows stress SLICES=4 MINUTES=1 ON_WINDOWS=tests/system/windows
 
 matrix: ## all mutants, Wine, and the remaining combinations; takes hours
 	$(MAKE) -k combinations windows mutants
 
 lint: $(VENV)/.check ## check the style, the imports between packages, and the types
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/lint-imports --no-cache
-	$(BIN)/basedpyright
+	$(ONCE) $(BIN)/ruff check .
+	$(ONCE) $(BIN)/ruff format --check .
+	$(ONCE) $(BIN)/lint-imports --no-cache
+	$(ONCE) $(BIN)/basedpyright
 
+# Without --fresh-env, a second build would not repeat the warnings of the first.
 docs: $(VENV)/.check $(VENV)/.demo ## check the generated files, and build the manual in build/docs
-	$(BIN)/python tools/generated.py --check
-	$(BIN)/python tools/make_flights.py --check
-	$(BIN)/python -m sphinx -W --keep-going -q -b html docs build/docs
+	$(ONCE) $(BIN)/python tools/generated.py --check
+	$(ONCE) $(BIN)/python tools/make_flights.py --check
+	$(ONCE) $(BIN)/python -m sphinx -W --keep-going --fresh-env -q -b html docs build/docs
 
 wheel: $(VENV)/.check ## build the wheel, and try it in an empty environment
-	$(BIN)/python tools/try_wheel.py
+	$(ONCE) $(BIN)/python tools/try_wheel.py
 
 suite: installed ## run the tests of all folders that MARKS selects
 	$(PYTEST) $(OPTIONS) -m '$(MARKS)' $(USUAL)
@@ -94,12 +107,12 @@ backends: installed ## run the contract on the other targets and kinds of stores
 
 # Stores without a key must work with that apsw, too.
 encryption: installed .venv-encryption/.made ## test encrypted stores, with an apsw that can encrypt
-	.venv-encryption/bin/python $(CHECKED) $(OPTIONS) --require=encryption -m 'encryption and $(MARKS)'
-	.venv-encryption/bin/python $(CHECKED) tests/engine/sqlite tests/engine/store tests/system/versions
+	$(call pytest_in,.venv-encryption) $(OPTIONS) --require=encryption -m 'encryption and $(MARKS)'
+	$(call pytest_in,.venv-encryption) tests/engine/sqlite tests/engine/store tests/system/versions
 
 lowest: installed .venv-lowest/.made ## test with the oldest libraries that pyproject.toml allows
 	.venv-lowest/bin/python $(PIP) check
-	.venv-lowest/bin/python $(CHECKED) -m '$(UP_TO_SLOW)' --target=sync --target=async \
+	$(call pytest_in,.venv-lowest) -m '$(UP_TO_SLOW)' --target=sync --target=async \
 		$(addprefix tests/,cli client cluster/logs contract eventsourcing projections server transfer)
 
 deploy: installed .venv-deploy/.made ## validate the files in deploy/, and start servers from them
@@ -108,7 +121,7 @@ deploy: installed .venv-deploy/.made ## validate the files in deploy/, and start
 combinations: installed s3-servers .venv-encryption/.made ## repeat tests with shared streams, encrypted nodes, three processes and SeaweedFS
 	$(PYTEST) -m 'backend and $(MARKS)' tests/contract --target=processes-forwarded
 	$(PYTEST) -m 'backend and $(MARKS)' tests/contract --target=cluster --sharing
-	.venv-encryption/bin/python $(CHECKED) -m 'backend and $(MARKS)' tests/contract --target=cluster --encrypted
+	$(call pytest_in,.venv-encryption) -m 'backend and $(MARKS)' tests/contract --target=cluster --encrypted
 	$(PYTEST) -m '$(MARKS)' tests/contract --target=sync --target=async --replicated
 	$(PYTEST) -m '$(MARKS)' --processes=3 $(addprefix tests/,server/http server/kurrent server/console worker engine/shipping system/versions)
 	$(PYTEST) -m '$(MARKS)' --seaweedfs tests/engine/shipping/s3
@@ -117,7 +130,7 @@ combinations: installed s3-servers .venv-encryption/.made ## repeat tests with s
 ON_WINDOWS = tests/system/windows tests/testing tests/contract
 windows: private SHELL = bash -o pipefail
 windows: .venv-windows/.wheel ## test a Windows Python under Wine (an hour); ON_WINDOWS=files
-	: | tools/wine-python.sh -m pytest -q -m '$(UP_TO_LONG)' --replay=0 --timeout=600 \
+	: | $(ONCE) tools/wine-python.sh -m pytest -q -m '$(UP_TO_LONG)' --replay=0 --timeout=600 \
 		-p tests.support.windows.wake_ups $(USUAL) --target=remote-async $(ON_WINDOWS) 2>&1 | cat
 
 mutants: installed .venv-encryption/.made ## check that each mutant makes its test fail; SINCE=commit selects the changed ones
@@ -152,6 +165,9 @@ golden: .venv-encryption/.made ## at the release of a new format, write its gold
 
 lock: $(VENV)/.lock ## regenerate requirements/*.txt; UPGRADE=--upgrade selects newer releases
 	UV=$(BIN)/uv UPGRADE=$(UPGRADE) tools/lock.sh
+
+forget: ## remove the stamps, so that the next check runs everything again
+	rm -rf build/stamps
 
 clean: ## remove environments and build output
 	rm -rf .venv .venv-test .venv-bench .venv-deploy .venv-windows .venv-encryption .venv-lowest build dist

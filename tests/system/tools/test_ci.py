@@ -1,12 +1,14 @@
-"""CI runs `make test` as a fresh machine does, and fails if that fails."""
+"""CI runs `make test` as a fresh machine does, and only the checks use stamps."""
 
 import os
+import re
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.support.programs import program
+from tools import stamps
 
 pytestmark = pytest.mark.skipif(os.name != "posix", reason="CI is a shell script")
 
@@ -47,3 +49,23 @@ def test_the_quick_tests_have_an_environment_to_which_nothing_is_added(tmp_path)
     assert locks == {"requirements/run.txt", "requirements/test.txt"}
     assert commands[-1].startswith(".venv-test/bin/pytest ")
     assert not [line for line in list_commands(".venv/.check", "demo") if ".venv-test" in line]
+
+
+@pytest.mark.parametrize("target", ["ci", "check", "release-check"])
+def test_each_part_of_a_check_has_a_stamp_of_its_environment(target: str) -> None:
+    tool = re.compile(r"-m (pytest|sphinx)|bin/(ruff|lint-imports|basedpyright)|tools/\w+\.py")
+    parts = list(filter(tool.search, list_commands(target)))
+    assert parts
+    for part in parts:
+        stamped = r"(\S+)/bin/python tools/stamps.py .*-- (\1/bin/|tools/wine-python.sh)"
+        assert re.search(stamped, part), part
+        assert ("--except-passed" in part) == ("bin/python -m pytest" in part), part
+
+
+def test_other_targets_always_run() -> None:
+    commands = list_commands("test", "demo", "lint", "docs", "suite", "stress", "matrix")
+    assert not [line for line in commands if "stamps.py" in line or "--except-passed" in line]
+
+
+def test_the_stamps_can_be_removed() -> None:
+    assert list_commands("forget") == [f"rm -rf {stamps.FOLDER}"]

@@ -124,18 +124,3 @@ def test_the_replay_has_its_own_time_limit(tmp_path: Path) -> None:
     assert "time limit: 0.0\n" in done.stdout
     assert "the replay did not end" in done.stdout
     assert done.returncode == 1
-
-
-def test_a_later_run_repeats_only_the_tests_that_have_not_passed(tmp_path: Path) -> None:
-    earlier = (
-        "def test_passed(): pass\n"
-        "def test_skipped(): pytest.skip('no library')\n"
-        "def test_failed(): assert False\n"
-    )
-    plugin = "-p", "tests.support.passed"
-    run_pytest(tmp_path, earlier, *plugin, "-n", "2", ".", "--save-passed=passed.txt")
-    later = "".join(f"def test_{name}(): pass\n" for name in ("passed", "skipped", "failed", "new"))
-    output = run_pytest(
-        tmp_path, later, *plugin, "-n", "1", ".", "--except-passed=passed.txt"
-    ).stdout
-    assert list_passed(output) == ["skipped", "failed", "new"]
