@@ -121,6 +121,14 @@ def test_a_store_can_be_recovered_under_another_id(db: Any) -> None:
     assert db.recover_store("b").version("s") == 1
 
 
+def test_an_id_can_be_purged_after_its_only_store_was_recovered_under_another(db: Any) -> None:
+    db.create_store("a").append("s", one())
+    db.remove_store("a")
+    db.recover_store("a", as_="b")
+    db.remove_store("a", purge=True, with_copies=False)
+    assert db.store("b").version("s") == 0
+
+
 def test_a_recovery_survives_reopening(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os")
     for name in ("a", "b", "c"):
