@@ -1,6 +1,6 @@
 """An operator's random steps around one continuous backup, and a check of every claim after each.
 
-The expected states are read from the live database, never from the bucket or the shipper. Each
+The expected states come from `StoreModel`, and the live database must have each of them. Each
 event has a unique text, so a search of all objects shows whether an erasure is true.
 """
 
@@ -9,6 +9,7 @@ import shlex
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
+from copy import deepcopy
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import count, pairwise
@@ -34,6 +35,7 @@ from tests.support.shipping import (
     files_in,
     texts_in,
 )
+from tests.support.store_model import StoreModel
 
 IDS = "acme", "globex", "zeta"
 DAY = timedelta(days=1)
@@ -50,6 +52,7 @@ class Moment(NamedTuple):
     """The live database after a step."""
 
     time: datetime
+    model: StoreModel[str]
     stores: dict[str, Content]
     incarnations: dict[str, int]
 
@@ -63,12 +66,19 @@ def kill_after(share: float, done: int, total: int) -> None:
         raise Killed
 
 
-def content_of(db: pyesdb.Database, store_id: str) -> Content:
-    return Content(texts_in(db.store(store_id)), db.get_store_config(store_id).max_events)
-
-
 def contents_of(db: pyesdb.Database) -> dict[str, Content]:
-    return {store_id: content_of(db, store_id) for store_id in db.list_stores()}
+    return {
+        store_id: Content(texts_in(db.store(store_id)), db.get_store_config(store_id).max_events)
+        for store_id in db.list_stores()
+    }
+
+
+def expected_contents(model: StoreModel[str]) -> dict[str, Content]:
+    contents = {}
+    for store_id, store in model.live.items():
+        max_events, _ = model.find_setting(store, "max_events")
+        contents[store_id] = Content(model.read(store_id, lambda _: REDACTED), max_events)
+    return contents
 
 
 def covers(window: operations.BackupWindow, time: datetime) -> bool:
@@ -86,8 +96,8 @@ class World:
         self.bucket = folder / "bucket"
         self.url = self.bucket.as_uri()
         self.scratch = pyesdb.open(folder / "scratch", durability="os")
-        self.texts: dict[str, set[str]] = {store_id: set() for store_id in IDS}
-        """By id: all texts that its stores have ever had."""
+        self.model = StoreModel[str]()
+        self.model.create("default")
         self.erased: set[str] = set()
         """The texts whose erasure was confirmed."""
         self.window = 90 * DAY
@@ -95,7 +105,7 @@ class World:
         self.shorter: tuple[timedelta, datetime] | None = None
         """A shorter window, with the time from which it may apply."""
         self.open_disk()
-        self.db.save_template("gold", max_events=1000)
+        self.change_template()
         self.begin_folder()
         for store_id in IDS:
             self.append(store_id)
@@ -129,7 +139,9 @@ class World:
 
     def record(self) -> Moment:
         incarnations = {id_: info.incarnation for id_, info in self.db.list_stores().items()}
-        moment = Moment(self.clock.now, contents_of(self.db), incarnations)
+        stores = expected_contents(self.model)
+        assert contents_of(self.db) == stores
+        moment = Moment(self.clock.now, deepcopy(self.model), stores, incarnations)
         self.moments = [*(old for old in self.moments if old.time < moment.time), moment]
         return moment
 
@@ -155,10 +167,11 @@ class World:
 
     def append(self, store_id: str = "") -> str:
         store_id, text = store_id or self.random.choice(IDS), f"<text-{next(self.numbers)}>"
-        if store_id not in self.db.list_stores():
+        if store_id not in self.model.live:
             self.db.create_store(store_id, template="gold", allow_redaction=True)
+            self.model.create(store_id, "gold")
         self.db.store(store_id).append("s", NewEvent("E", text.encode()))
-        self.texts[store_id].add(text)
+        self.model.append(store_id, [text])
         return text
 
     def write_in_order(self) -> None:
@@ -188,10 +201,14 @@ class World:
         self.ship()
 
     def change_template(self) -> None:
-        self.db.save_template("gold", max_events=1000 + next(self.numbers))
+        settings = {"max_events": 1000 + next(self.numbers)}
+        self.db.save_template("gold", **settings)
+        self.model.save_template("gold", settings)
 
-    def remove(self) -> None:
-        self.db.remove_store(self.pick_store())
+    def remove(self, store_id: str = "") -> None:
+        store_id = store_id or self.pick_store()
+        self.db.remove_store(store_id)
+        self.model.remove(store_id)
 
     def ship(self, *options: str) -> Answer:
         """Exit code 0 claims that the bucket restores the current state."""
@@ -243,11 +260,13 @@ class World:
         events = [event for event in store.read("s") if event.data != REDACTED.encode()]
         event = self.random.choice(events)
         store.redact(event.position, whole_data=REDACTED.encode(), reason="test")
+        self.model.erasures[store_id].redact({event.data.decode()})
         self.redacted_at[event.data.decode()] = self.clock.now
         if self.random.random() < 0.7:  # otherwise the scavenge causes a gap
             self.ship()
             self.clock.move(seconds=1)
         assert store.scavenge().erased
+        self.model.erasures[store_id].scavenge()
         self.redacted[event.data.decode()] = store.info().incarnation
         return store_id
 
@@ -261,19 +280,18 @@ class World:
         (window,) = [w for w in operations.backup_windows(self.db) if w.incarnation == incarnation]
         covered = [moment for moment in self.shipped if covers(window, moment.time)]
         moment = self.random.choice(covered or self.shipped[-1:])  # it ends at the last change
-        self.db.remove_store(store_id)
+        self.remove(store_id)
         self.record()  # the restore may first ship this state
         self.clock.move(seconds=1)
         operations.restore_store(self.db, store_id, at=moment.time)
-        then = moment.stores[store_id]
-        texts = [REDACTED if text in self.redacted_at else text for text in then.texts]
-        assert content_of(self.db, store_id) == then._replace(texts=texts)
+        self.model.restore(moment.model.back_up(store_id))
 
     def purge(self) -> None:
         store_id = self.pick_store()
         answer = self.command("store", "remove", store_id, "--purge", "--yes", "--json")
         (result,) = answer.documents
         self.confirm_erasure(store_id, set(), is_confirmed=not result.get("kept_by_backup"))
+        self.model.purge(store_id)
 
     def erase(self) -> None:
         store_id = self.redact()
@@ -293,7 +311,7 @@ class World:
             for words in re.findall(r"`pyesdb (backup erase .*?)`", advice):
                 assert self.command(*shlex.split(words), "--yes").code == 0
             assert operations.finish_backup_erasure(self.db, store_id)
-        self.erased |= self.texts[store_id] - kept
+        self.erased |= self.model.appended[store_id] - kept
         incarnations = {moment.incarnations.get(store_id) for moment in self.moments}
         self.promised = {(key, time) for key, time in self.promised if key not in incarnations}
 
@@ -325,7 +343,7 @@ class World:
 
     def lose_disk(self) -> None:
         """Any state since the last claim may come back. The next disaster may follow at once."""
-        possible = [m.stores for m in self.moments if m.time >= self.shipped[-1].time]
+        possible = [m for m in self.moments if m.time >= self.shipped[-1].time]
         for _ in range(self.random.choice([1, 2])):
             self.db.close()
             if self.random.random() < 0.5:
@@ -336,7 +354,10 @@ class World:
             with suppress(Killed):
                 operations.restore_if_empty(self.db, self.url, on_progress=kill)
             operations.restore_if_empty(self.db, self.url)
-            assert contents_of(self.db) in possible
+            restored = contents_of(self.db), self.db.templates()
+            matches = [m for m in possible if (m.stores, m.model.templates) == restored]
+            assert matches, restored
+        self.model = self.model.after_lost_disk(matches[-1].model)
         self.begin_folder()
         if self.shorter is not None:  # the successor may have the shorter window at once
             self.window, self.shorter = self.shorter[0], None

@@ -111,7 +111,7 @@ class Operations(RuleBasedStateMachine):
     def compare_everything(self, process: str) -> None:
         """All events, streams and snapshots of all stores."""
         self.do({"op": "list_stores"}, process)
-        for name in sorted(self.model.stores):
+        for name in sorted(self.model.stores.live):
             self.do({"op": "read_all", "store": name, "select": None, "range": {}}, process)
             self.do({"op": "list_snapshots", "store": name}, process)
             self.do({"op": "streams", "store": name, "prefix": None, "limit": None}, process)
@@ -123,7 +123,7 @@ class Operations(RuleBasedStateMachine):
 
     def _made(self, op: Op) -> Op:
         """An append with events that were never there, and what it says of "last" and "behind"."""
-        store = self.model.stores.get(op["store"])
+        store = self.model.find(op["store"])
         parts = []
         for stream, wanted, drawn in op["parts"]:
             found = None if store is None else store.streams.get(stream)
@@ -153,7 +153,7 @@ class Operations(RuleBasedStateMachine):
             op = self._made(op)
             self.sent.append(op)
         elif op.get("expected") == "last":
-            store = self.model.stores.get(op["store"])
+            store = self.model.find(op["store"])
             found = None if store is None else store.streams.get(op["stream"])
             op = {**op, "expected": "any" if found is None else found.last}
         self.do(op, process)

@@ -1,19 +1,13 @@
 """The model: what API.md says, with dicts, lists and no thought of speed."""
 
 import json
+from collections import defaultdict
 from typing import Any
 
 from tests.support.property.operations import Op
+from tests.support.store_model import RefusedError, StoreModel
 
 Answer = Any
-
-
-class RefusalError(Exception):
-    """An error of the library, as the operations tell it."""
-
-    def __init__(self, code: str, **fields: Any) -> None:
-        super().__init__(code)
-        self.answer = {"error": code, **fields}
 
 
 class Stream:
@@ -35,8 +29,7 @@ class Stream:
 class Store:
     """One store; events as the operations tell them, in order of position."""
 
-    def __init__(self, incarnation: int) -> None:
-        self.incarnation = incarnation
+    def __init__(self) -> None:
         self.events: list[list[Any]] = []
         self.position = 0
         self.streams: dict[str, Stream] = {}
@@ -44,15 +37,15 @@ class Store:
         self.succeeded: dict[int, tuple[str, Answer]] = {}
         self.unknown_streams: dict[int, set[str]] = {}
         """By command: the streams that did not exist after it, so that its outcome has no names."""
-        self.refused: dict[tuple[int, str], RefusalError] = {}
+        self.refused: dict[tuple[int, str], RefusedError] = {}
         self.snapshots: dict[tuple[str, str, int], Any] = {}
 
     def usable(self, name: str) -> Stream:
         stream = self.streams.get(name)
         if stream is None:
-            raise RefusalError("stream_not_found")
+            raise RefusedError("stream_not_found")
         if stream.state != "active":
-            raise RefusalError(f"stream_{stream.state}")
+            raise RefusedError(f"stream_{stream.state}")
         return stream
 
     def of(self, name: str) -> dict[int, list[Any]]:
@@ -65,7 +58,7 @@ class Store:
         """The results, or None when the same events stand there already."""
         for name, _, _ in parts:
             if name in self.streams and self.streams[name].state == "tombstoned":
-                raise RefusalError("stream_tombstoned")
+                raise RefusedError("stream_tombstoned")
         repeats = [self._expectation(*part) for part in parts]
         full = [repeat for repeat, part in zip(repeats, parts, strict=True) if part[2]]
         if any(repeats) and all(full):
@@ -75,7 +68,7 @@ class Store:
             ]
         for repeat, (name, wanted, _) in zip(repeats, parts, strict=True):
             if repeat and wanted not in ("any", "exists"):
-                raise RefusalError("wrong_expected_version", actual=self.streams[name].last)
+                raise RefusedError("wrong_expected_version", actual=self.streams[name].last)
         self._further_checks(op)
         if op["tracking"]:
             source, position = op["tracking"]
@@ -87,10 +80,10 @@ class Store:
         if stream is None:
             if wanted in ("any", "none"):
                 return None
-            raise RefusalError("wrong_expected_version", actual=None)
+            raise RefusedError("wrong_expected_version", actual=None)
         if stream.state == "deleted":
             if wanted == "exists":
-                raise RefusalError("stream_deleted")
+                raise RefusedError("stream_deleted")
             if wanted in ("any", "none", stream.last):
                 return None
         if wanted in ("any", "exists"):
@@ -102,7 +95,7 @@ class Store:
             found = self._same(name, start, drawn)
             if found:
                 return found
-        raise RefusalError("wrong_expected_version", actual=stream.last)
+        raise RefusedError("wrong_expected_version", actual=stream.last)
 
     def _same(self, name: str, start: int, drawn: list[Any]) -> Answer:
         there = self.of(name)
@@ -115,11 +108,11 @@ class Store:
         if op["tracking"]:
             source, position = op["tracking"]
             if position <= self.tracking.get(source, -1):
-                raise RefusalError("tracking_conflict", recorded=self.tracking[source])
+                raise RefusedError("tracking_conflict", recorded=self.tracking[source])
         if op["condition"]:
             wanted, after = op["condition"]
             if any(event[0] > (after or 0) and matches(wanted, event) for event in self.events):
-                raise RefusalError("condition_failed")
+                raise RefusedError("condition_failed")
 
     def _write(self, name: str, drawn: list[Any]) -> Answer:
         if not drawn:
@@ -159,13 +152,17 @@ def matches(wanted: dict[str, list[str]], event: list[Any]) -> bool:
 
 
 class Model:
-    """A database: stores by id, and the handles that each process keeps."""
+    """A database: the life of its stores, and the content of each."""
 
     def __init__(self) -> None:
-        self.made = 0
-        self.stores: dict[str, Store] = {"default": Store(0)}
-        self.kept: dict[tuple[str, str], int] = {}
-        self.removed: set[str] = set()
+        self.stores = StoreModel[None]()
+        self.stores.create("default")
+        self._contents = defaultdict[object, Store](Store)
+        """By incarnation."""
+
+    def find(self, store_id: str) -> Store | None:
+        store = self.stores.live.get(store_id)
+        return None if store is None else self._contents[store]
 
     def perform(self, op: Op, process: str = "") -> Answer:
         """What the operation answers in this process."""
@@ -173,25 +170,11 @@ class Model:
             if op["op"] in ("create_store", "remove_store", "list_stores"):
                 return getattr(self, op["op"])(op)
             if op["op"] == "reopen":
-                self.kept = {key: v for key, v in self.kept.items() if key[0] != process}
-                return None
-            return getattr(self, op["op"])(self._store(op, process), op)
-        except RefusalError as refusal:
+                return self.stores.restart(process)
+            store = self.stores.get(op["store"], process if op.get("kept") else None)
+            return getattr(self, op["op"])(self._contents[store], op)
+        except RefusedError as refusal:
             return refusal.answer
-
-    def _store(self, op: Op, process: str) -> Store:
-        store = self.stores.get(op["store"])
-        if not op.get("kept"):
-            if store is None:
-                raise RefusalError("store_not_found")
-            return store
-        bound = self.kept.get((process, op["store"]))
-        if store is None:
-            raise RefusalError("store_not_found" if bound is None else "store_removed")
-        if bound not in (None, store.incarnation):
-            raise RefusalError("store_removed")
-        self.kept[process, op["store"]] = store.incarnation
-        return store
 
     # -- appending
 
@@ -205,14 +188,14 @@ class Model:
         if command in store.succeeded:
             known, answer = store.succeeded[command]
             if known != content:
-                raise RefusalError("command_mismatch")
+                raise RefusedError("command_mismatch")
             return told(answer, duplicate=True)
         if command and (command, content) in store.refused:
             raise store.refused[command, content]
         try:
             before = store.position
             results = store.append(op["parts"], op)
-        except RefusalError as refusal:
+        except RefusedError as refusal:
             store.refused[command, content] = refusal
             raise
         repeated = store.position == before and any(part[2] for part in op["parts"])
@@ -244,7 +227,7 @@ class Model:
         wanted = op["range"]
         try:
             stream = store.usable(op["stream"])
-        except RefusalError:
+        except RefusedError:
             if wanted.get("missing_ok"):
                 return {"events": [], "version": None}
             raise
@@ -282,7 +265,7 @@ class Model:
 
     def stream_info(self, store: Store, op: Op) -> Answer:
         if op["stream"] not in store.streams:
-            raise RefusalError("stream_not_found")
+            raise RefusedError("stream_not_found")
         return store.streams[op["stream"]].info()
 
     # -- deleting, retention
@@ -292,17 +275,17 @@ class Model:
         wanted = op["expected"]
         if stream is None:
             if isinstance(wanted, int):
-                raise RefusalError("wrong_expected_version", actual=None)
-            raise RefusalError("stream_not_found")
+                raise RefusedError("wrong_expected_version", actual=None)
+            raise RefusedError("stream_not_found")
         if stream.state == "tombstoned" or (stream.state == "deleted" and not op["tombstone"]):
-            raise RefusalError(f"stream_{stream.state}")
+            raise RefusedError(f"stream_{stream.state}")
         if wanted == "exists" and stream.state == "deleted":
-            raise RefusalError("stream_deleted")
+            raise RefusedError("stream_deleted")
         allowed: tuple[Any, ...] = ("any", "exists", stream.last)
         if stream.state == "deleted":
             allowed += ("none",)
         if wanted not in allowed:
-            raise RefusalError("wrong_expected_version", actual=stream.last)
+            raise RefusedError("wrong_expected_version", actual=stream.last)
         stream.state = "tombstoned" if op["tombstone"] else "deleted"
         stream.first = stream.last + 1
         for key in [key for key in store.snapshots if key[0] == op["stream"]]:
@@ -339,10 +322,10 @@ class Model:
     def record_snapshot(self, store: Store, op: Op) -> Answer:
         stream = store.usable(op["stream"])
         if op["version"] > stream.last:
-            raise RefusalError("request_error")
+            raise RefusedError("request_error")
         key = (op["stream"], op["source"], op["version"])
         if store.snapshots.setdefault(key, op["data"]) != op["data"]:
-            raise RefusalError("snapshot_conflict")
+            raise RefusedError("snapshot_conflict")
         return [op["source"], op["stream"], op["version"], op["data"]]
 
     def _snapshots(self, store: Store, op: Op) -> list[Answer]:
@@ -356,7 +339,7 @@ class Model:
     def read_snapshot(self, store: Store, op: Op) -> Answer:
         found = self._snapshots(store, op)
         if not found:
-            raise RefusalError("snapshot_not_found")
+            raise RefusedError("snapshot_not_found")
         return found[-1]
 
     def list_snapshots(self, store: Store, op: Op) -> Answer:
@@ -365,7 +348,7 @@ class Model:
     def delete_snapshot(self, store: Store, op: Op) -> Answer:
         found = self._snapshots(store, op)
         if not found:
-            raise RefusalError("snapshot_not_found")
+            raise RefusedError("snapshot_not_found")
         for source, stream, version, _ in found:
             del store.snapshots[stream, source, version]
 
@@ -381,23 +364,16 @@ class Model:
     # -- stores
 
     def create_store(self, op: Op) -> Answer:
-        name = op["store"]
-        if name in self.stores and not op["exist_ok"]:
-            raise RefusalError("store_already_exists")
-        if name not in self.stores:
-            self.made += 1
-            self.stores[name] = Store(self.made)
-        return name
+        if op["exist_ok"] and op["store"] in self.stores.live:
+            return op["store"]
+        return self.stores.create(op["store"])
 
     def remove_store(self, op: Op) -> Answer:
-        name = op["store"]
-        if name not in self.stores and not (op["purge"] and name in self.removed):
-            raise RefusalError("store_not_found")
-        self.stores.pop(name, None)
-        self.removed.add(name)
+        remove = self.stores.purge if op["purge"] else self.stores.remove
+        remove(op["store"])
 
     def list_stores(self, op: Op) -> Answer:
-        return dict.fromkeys(sorted(self.stores), "running")
+        return dict.fromkeys(sorted(self.stores.live), "running")
 
 
 def told(answer: Answer, *, duplicate: bool) -> Answer:

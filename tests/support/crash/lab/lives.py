@@ -13,6 +13,8 @@ from pyesdb.engine.sqlite import files
 from tests.support.crash.lab import content
 from tests.support.crash.lab.ledger import Call, Line
 from tests.support.crash.lab.stored import Contents, Found, contents, expected, results_of
+from tests.support.store_model import RefusedError, Store, StoreModel
+from tests.support.verify.layout import compare_catalog_with_disk
 
 State = tuple[bool | None, tuple[bool, ...]]
 """Of a store: None if it is not there, else whether it is frozen; and the same of each in the
@@ -24,21 +26,26 @@ NOTHING: State = (None, ())
 def step(state: State, op: str, *, has_existed: bool) -> State | None:
     """What a call makes of a state; None if it is refused."""
     live, trash = state
-    match op:
-        case "create":
-            return (False, trash) if live is None else None
-        case "remove":
-            return (None, (*trash, live)) if live is not None else None
-        case "recover":
-            return (trash[-1], trash[:-1]) if live is None and trash else None
-        case "purge":
-            return NOTHING if has_existed or state != NOTHING else None
-        case "freeze" | "thaw":
-            return (op == "freeze", trash) if live is not None else None
-        case "put":
-            return state if live is False else None
-        case _:
-            return state if live is not None else None
+    model = StoreModel[None]()
+    model.trash = [Store("x", is_frozen=is_frozen) for is_frozen in trash]
+    if live is not None:
+        model.live["x"] = Store("x", is_frozen=live)
+    if has_existed or trash:
+        model.removed_ids.add("x")
+    try:
+        match op:
+            case "freeze" | "thaw":
+                model.set_frozen("x", op == "freeze")
+            case "put":
+                model.append("x", [None])
+            case "update":
+                model.update("x", "description", "new")
+            case _:
+                getattr(model, op)("x")
+    except RefusedError:
+        return None
+    live = model.live["x"].is_frozen if model.live else None
+    return live, tuple(store.is_frozen for store in model.trash)
 
 
 def possible(states: set[State], call: Call, calls: list[Call]) -> set[State]:
@@ -153,18 +160,10 @@ class LivesCheck:
 
     def _disk(self) -> None:
         """Catalog equals disk."""
-        disk = {path.name for path in (self._directory / "stores").iterdir()}
-        if disk != set(self._listed):
-            self.problems.append(f"stores {sorted(self._listed)}, on the disk {sorted(disk)}")
+        self.problems += compare_catalog_with_disk(self._db, self._directory)
         for info in self._listed.values():
             if info.status not in ("running", "frozen"):
                 self.problems.append(f"{info.store_id} is {info.status}: {info.reason}")
-        trash = {f"{found.store_id}.{found.incarnation}" for found in self._db.trash()}
-        trashed = {path.name for path in (self._directory / "trash").iterdir()}
-        if trash != trashed:
-            self.problems.append(f"trash {sorted(trash)}, on the disk {sorted(trashed)}")
-        if drafts := list((self._directory / "drafts").iterdir()):
-            self.problems.append(f"drafts are left: {drafts}")
 
     def _history(self, store: str, calls: list[Call]) -> None:
         """The audit trail is a life, it ends where the catalog is, and has every answered call."""

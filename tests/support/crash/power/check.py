@@ -14,6 +14,7 @@ import pyesdb
 from pyesdb import NewEvent
 from tests.support.crash.power.calls import body, numbers, size_of, store_append, stream_of
 from tests.support.crash.power.expected import Command, Content, Expected
+from tests.support.verify.layout import compare_catalog_with_disk
 
 LOOKS = 0.5
 """Share of the images that are opened for reading only before all else."""
@@ -82,15 +83,7 @@ def check_catalog(expected: Expected, db: pyesdb.Database, directory: Path) -> l
         expected.settle(store, state)
     if states != {"$system": "live"}:
         problems.append(f"stores from nowhere: {states}")
-    names = {path.name for path in (directory / "stores").iterdir()}
-    if names != set(listed):
-        problems.append(f"catalog {sorted(listed)}, disk {sorted(names)}")
-    names = {path.name for path in (directory / "trash").iterdir()}
-    if names != {f"{item.store_id}.{item.incarnation}" for item in trash}:
-        problems.append(f"the trash is {trash}, on disk {sorted(names)}")
-    if list((directory / "drafts").iterdir()):
-        problems.append("drafts are left over")
-    return problems
+    return problems + compare_catalog_with_disk(db, directory)
 
 
 def check_backups(expected: Expected, db: pyesdb.Database, base: Path, chance: Random) -> list[str]:

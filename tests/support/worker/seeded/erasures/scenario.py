@@ -1,7 +1,7 @@
 """Two tenants erase data and go back in time, while processes are killed and disks are lost.
 
-After each step, the reads, the files and the worker's rows must be as `model` says. A seed repeats
-the steps and their choices, but not the timing of the processes.
+After each step, the reads, the files and the worker's rows must be as `StoreModel` says. Each event
+has a unique value. A seed repeats the steps and their choices, but not the timing of the processes.
 """
 
 import subprocess
@@ -12,14 +12,15 @@ from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.operations.backup_catalog import identity_of
+from tests.support.store_model import Backup, StoreModel
 from tests.support.waiting import equals
 from tests.support.worker.processes import wait_for
 from tests.support.worker.seeded.erasures import application
-from tests.support.worker.seeded.erasures.model import INVOICES, Event, Moment, Tenant
 from tests.support.worker.seeded.erasures.sites import Site
 
 STEPS = (
@@ -27,13 +28,29 @@ STEPS = (
     "set_back", "set_back", "restore_copy", "recover", "recover_copy",
     "lose_disks", "purge",
 )  # fmt: skip
+TENANTS = "t-0", "t-1"
 PEOPLE = "ada", "bob", "cy"
+INVOICES = "invoices"
+"""The stream that all people share. `erase_person` only redacts its events."""
 FIELDS = [{"type": "Issued", "person": "person", "personal": {"value": ""}}]
 VALUE_PATTERN = r"mail-[0-9]+@example\.org"
 KILL_SHARE = 0.3
 """Of the calls that can be repeated."""
 KILL_WITHIN_S = 0.3
 INTERRUPTIONS = pyesdb.Unavailable, pyesdb.OutcomeUnknown, pyesdb.ErasureUnconfirmed
+
+
+class Event(NamedTuple):
+    stream: str
+    person: str
+    value: str
+
+
+class Moment(NamedTuple):
+    """A state that can be restored: from a backup file, or from a time in the bucket."""
+
+    source: Path | datetime
+    backup: Backup[Event]
 
 
 def plan_steps(seed: str, repeats: int = 1) -> list[str]:
@@ -49,7 +66,10 @@ class ErasureScenario:
         self._seed = seed
         self._random = Random(seed)
         self._numbers = count(1)
-        self._tenants = {name: Tenant(name) for name in ("t-0", "t-1")}
+        self._model = StoreModel[Event]()
+        self._moments: dict[str, list[Moment]] = {}
+        self._tombstoned: set[str] = set()
+        """The tenants that have a tombstone."""
         self._earlier_folders: list[str] = []
         """The ids of the databases whose disks were lost."""
         self._operator = application.create_worker(site.folder)
@@ -65,13 +85,13 @@ class ErasureScenario:
         return f"seed {self._seed}, {', '.join(self._notes)}"
 
     def run(self, steps: Sequence[str]) -> None:
-        for tenant in self._tenants.values():
+        for tenant in TENANTS:
             self._create(tenant)
         for step in steps:
             start = time.monotonic()
             # Most steps concern one tenant, so that they meet each other.
-            [tenant] = self._random.choices(list(self._tenants.values()), (4, 1))
-            self._notes = [step, tenant.id]
+            [tenant] = self._random.choices(TENANTS, (4, 1))
+            self._notes = [step, tenant]
             try:
                 self._append(tenant, 3)
                 self._add_moment(tenant)
@@ -107,174 +127,194 @@ class ErasureScenario:
 
     # -- events and moments
 
-    def _create(self, tenant: Tenant) -> None:
-        self._db.create_store(tenant.id, allow_redaction=True)
+    def _create(self, tenant: str) -> None:
+        self._db.create_store(tenant, allow_redaction=True)
+        self._model.create(tenant)
+        self._moments[tenant] = []
         for person in PEOPLE:
             for stream in f"customer-{person}", INVOICES, f"note-{next(self._numbers)}":
                 self._append_to(tenant, stream, person)
         self._add_moment(tenant)
 
-    def _append(self, tenant: Tenant, number: int) -> None:
+    def _append(self, tenant: str, number: int) -> None:
         """A person may return after an erasure. A note's name is never used for another stream."""
         for _ in range(number):
             person = self._random.choice(PEOPLE)
-            note = self._random.choice([*_list_notes(tenant), f"note-{next(self._numbers)}"])
+            note = self._random.choice([*self._list_notes(tenant), f"note-{next(self._numbers)}"])
             stream = self._random.choice([f"customer-{person}", INVOICES, note])
             self._append_to(tenant, stream, person)
 
-    def _append_to(self, tenant: Tenant, stream: str, person: str) -> None:
+    def _append_to(self, tenant: str, stream: str, person: str) -> None:
         types = {"customer": "Registered", INVOICES: "Issued", "note": "Noted"}
         value = f"mail-{next(self._numbers)}@example.org"
         event = NewEvent(types[stream.partition("-")[0]], {"person": person, "value": value})
-        self._db.store(tenant.id).append(stream, event)
-        tenant.append(Event(stream, person, value))
+        self._db.store(tenant).append(stream, event)
+        self._model.append(tenant, [Event(stream, person, value)])
 
-    def _add_moment(self, tenant: Tenant) -> None:
+    def _list_notes(self, tenant: str) -> list[str]:
+        streams = {event.stream for event in self._expect_events(tenant)}
+        return sorted(stream for stream in streams if stream.startswith("note-"))
+
+    def _find_appended(self, tenant: str, stream: str) -> set[Event]:
+        return {event for event in self._model.appended[tenant] if event.stream == stream}
+
+    def _add_moment(self, tenant: str) -> None:
         self._site.wait_until_shipped()
         if self._random.random() < 0.3:
             source = self._site.folder / f"{next(self._numbers)}.backup"
-            self._db.backup_store(tenant.id, source)
+            self._db.backup_store(tenant, source)
         else:
             source = datetime.now(UTC)
             self._site.wait_until_shipped()
-        tenant.moments.append(Moment(source, tenant.history))
+        self._moments[tenant].append(Moment(source, self._model.back_up(tenant)))
 
-    def _choose_moment(self, tenant: Tenant) -> Moment:
-        index = self._random.randrange(len(tenant.moments))
-        self._notes.append(f"moment {index} of {len(tenant.moments)}")
-        return tenant.moments[index]
+    def _choose_moment(self, tenant: str) -> Moment:
+        index = self._random.randrange(len(self._moments[tenant]))
+        self._notes.append(f"moment {index} of {len(self._moments[tenant])}")
+        return self._moments[tenant][index]
 
-    def _restore(self, tenant: Tenant, moment: Moment, **options: object) -> None:
+    def _restore(self, tenant: str, moment: Moment, **options: object) -> None:
         if isinstance(moment.source, Path):
             self._db.restore_backup(moment.source, **options)
         else:
-            operations.restore_store(self._db, tenant.id, at=moment.source, **options)
+            operations.restore_store(self._db, tenant, at=moment.source, **options)
 
     # -- erasures
 
-    def _erase_person(self, tenant: Tenant, call: Callable[..., None] | None = None) -> None:
+    def _erase_person(self, tenant: str, call: Callable[..., None] | None = None) -> None:
         person = self._random.choice(PEOPLE)
         self._notes.append(person)
         streams = [f"customer-{person}"]
         (call or self._call)(
-            lambda: self._db.store(tenant.id).erase_person(
+            lambda: self._db.store(tenant).erase_person(
                 person, streams=streams, fields=FIELDS, reason="asked"
             )
         )
-        tenant.erase_person(person)
-
-    def _redact(self, tenant: Tenant) -> None:
-        values = [event.value for event in tenant.events if event.value]
-        value = self._random.choice(values[:5])  # most moments have the oldest events
-        self._notes.append(value)
-        selector = select.payload({"value": value})
-        self._call(
-            lambda: self._db.store(tenant.id).redact(selector, data={"value": ""}, reason="asked")
+        self._model.erasures[tenant].erase_person(
+            redacted={e for e in self._find_appended(tenant, INVOICES) if e.person == person},
+            deleted=self._find_appended(tenant, streams[0]),
         )
-        tenant.redact(value)
 
-    def _tombstone(self, tenant: Tenant) -> None:
-        if not _list_notes(tenant):
+    def _redact(self, tenant: str) -> None:
+        events = [event for event in self._expect_events(tenant) if event.value]
+        event = self._random.choice(events[:5])  # most moments have the oldest events
+        self._notes.append(event.value)
+        selector = select.payload({"value": event.value})
+        self._call(
+            lambda: self._db.store(tenant).redact(selector, data={"value": ""}, reason="asked")
+        )
+        self._model.erasures[tenant].redact({event})
+
+    def _tombstone(self, tenant: str) -> None:
+        if not self._list_notes(tenant):
             self._append_to(tenant, f"note-{next(self._numbers)}", PEOPLE[0])
-        stream = self._random.choice(_list_notes(tenant))
+        stream = self._random.choice(self._list_notes(tenant))
         self._notes.append(stream)
-        self._call(lambda: self._db.store(tenant.id).tombstone_stream(stream, missing_ok=True))
-        tenant.tombstone(stream)
+        self._call(lambda: self._db.store(tenant).tombstone_stream(stream, missing_ok=True))
+        self._model.erasures[tenant].delete(self._find_appended(tenant, stream))
+        self._tombstoned.add(tenant)
 
-    def _scavenge(self, tenant: Tenant) -> None:
+    def _scavenge(self, tenant: str) -> None:
         def scavenge() -> None:
-            store = self._db.store(tenant.id)
+            store = self._db.store(tenant)
             wait_for(
                 lambda: store.scavenge(rewrite=True).erased,
                 lambda: f"{self._label}: {store.scavenge(rewrite=True)}",
             )
 
         self._call(scavenge)
-        tenant.unscavenged.clear()
+        self._model.erasures[tenant].scavenge()
 
-    def _purge(self, tenant: Tenant) -> None:
+    def _purge(self, tenant: str) -> None:
         """A new tenant then gets the id."""
 
         def purge() -> None:
-            self._db.remove_store(tenant.id, purge=True, with_copies=True)
+            self._db.remove_store(tenant, purge=True, with_copies=True)
 
         url = self._site.url
+        store_ids = *self._model.copies[tenant], tenant
         for database in self._earlier_folders:  # no purge reaches these
-            for store_id in *tenant.copies, tenant.id:
+            for store_id in store_ids:
                 assert operations.erase_earlier_backup(self._db, store_id, url, database=database)
         self._call(purge)
-        assert not {tenant.id, *tenant.copies} & set(self._db.list_stores()), self._label
-        values = {event.value for event in tenant.appended}
-        self._check_files(self._site.directories, values)
-        self._wait_for_rows(Tenant(tenant.id))
-        self._tenants[tenant.id] = Tenant(tenant.id)
-        self._create(self._tenants[tenant.id])
+        assert not set(store_ids) & set(self._db.list_stores()), self._label
+        self._check_files(self._site.directories, _to_values(self._model.appended[tenant]))
+        self._model.purge(tenant, with_copies=True)
+        self._tombstoned.discard(tenant)
+        self._wait_for_rows(tenant, [])
+        self._create(tenant)
 
     # -- restores
 
-    def _set_back(self, tenant: Tenant, moment: Moment | None = None) -> None:
+    def _set_back(self, tenant: str, moment: Moment | None = None) -> None:
         moment = moment or self._choose_moment(tenant)
         self._call(lambda: self._restore(tenant, moment, replace=True))
-        tenant.set_back(moment.history)
-        trashed = [store for store in self._db.trash() if store.store_id == tenant.id]
-        if len(trashed) > len(tenant.trash):  # the interrupted call had succeeded
-            tenant.set_back(moment.history)
+        self._model.set_back(moment.backup)
+        trashed = [store for store in self._db.trash() if store.store_id == tenant]
+        if len(trashed) > len(self._model.list_trash(tenant)):  # the interrupted call had succeeded
+            self._model.set_back(moment.backup)
 
-    def _restore_copy(self, tenant: Tenant) -> None:
+    def _restore_copy(self, tenant: str) -> None:
         moment = self._choose_moment(tenant)
         copy_id = f"copy-{next(self._numbers)}"
         self._restore(tenant, moment, as_=copy_id, frozen=True)
-        tenant.add_copy(copy_id, moment.history)
+        self._model.restore(moment.backup, copy_id)
 
-    def _recover(self, tenant: Tenant) -> None:
-        self._db.remove_store(tenant.id)
-        self._db.recover_store(tenant.id)
+    def _recover(self, tenant: str) -> None:
+        self._db.remove_store(tenant)
+        self._db.recover_store(tenant)
+        self._model.remove(tenant)
+        self._model.recover(tenant)
 
-    def _recover_copy(self, tenant: Tenant) -> None:
+    def _recover_copy(self, tenant: str) -> None:
         """Recover the store that a set-back has replaced."""
-        if not tenant.trash:
+        if not self._model.list_trash(tenant):
             self._set_back(tenant)
         if self._decide("after an erasure"):
             self._erase_person(tenant)
         copy_id = f"copy-{next(self._numbers)}"
-        self._db.recover_store(tenant.id, as_=copy_id)
-        tenant.add_copy(copy_id, tenant.trash.pop())
+        self._db.recover_store(tenant, as_=copy_id)
+        self._model.recover(tenant, copy_id)
 
-    def _lose_disks(self, tenant: Tenant) -> None:
+    def _lose_disks(self, tenant: str) -> None:
         self._site.wait_until_shipped()
         self._earlier_folders.append(identity_of(self._db))
         if self._decide("just after an erasure"):  # which is in the bucket when the call returns
             self._erase_person(tenant, lambda call: call())
         self._site.lose_disks()
-        for each in self._tenants.values():
-            each.trash.clear()
+        self._model = self._model.after_lost_disk(self._model)
 
-    def _finish(self, _: Tenant) -> None:
-        for tenant in self._tenants.values():
+    def _finish(self, _: str) -> None:
+        for tenant in TENANTS:
             self._scavenge(tenant)
-            self._set_back(tenant, tenant.moments[0])
+            self._set_back(tenant, self._moments[tenant][0])
 
     # -- checks
 
     def _check(self) -> None:
-        for tenant in self._tenants.values():
-            for store in tenant, *tenant.copies.values():
-                self._check_reads(store)
-                folders = [directory / "stores" / store.id for directory in self._site.directories]
-                self._check_files(folders, store.gone)
-            self._wait_for_rows(tenant)
+        for tenant in TENANTS:
+            for store_id in tenant, *self._model.copies[tenant]:
+                self._check_reads(store_id)
+                folders = [directory / "stores" / store_id for directory in self._site.directories]
+                self._check_files(folders, _to_values(self._model.erasures[store_id].gone))
+            self._wait_for_rows(tenant, self._expect_events(tenant))
 
-    def _check_reads(self, expected: Tenant) -> None:
-        store = self._db.store(expected.id)
-        label = f"{self._label}: the reads of {expected.id}"
+    def _expect_events(self, store_id: str) -> list[Event]:
+        return self._model.read(store_id, lambda event: event._replace(value=""))
+
+    def _check_reads(self, store_id: str) -> None:
+        store = self._db.store(store_id)
+        label = f"{self._label}: the reads of {store_id}"
         visible = store.read_all(hidden=False, consistency="linearizable")
         events = [Event(event.stream, **event.json()) for event in visible]
-        assert events == expected.events, f"{label} differ: {set(events) ^ set(expected.events)}"
+        expected = self._expect_events(store_id)
+        assert events == expected, f"{label} differ: {set(events) ^ set(expected)}"
         hidden = {
             event.json()["value"]
             for event in store.read_all(consistency="linearizable", hidden=True)
         }
-        forbidden = hidden & (expected.gone | expected.blanked)
+        erasures = self._model.erasures[store_id]
+        forbidden = hidden & _to_values(erasures.gone | erasures.redacted)
         assert not forbidden, f"{label} have the hidden values {forbidden}"
         assert not store.verify().problems, label
 
@@ -285,31 +325,31 @@ class ErasureScenario:
             found = {(path, value) for path, value in found if value in values}
         assert not found, f"{self._label}: files have {sorted(found)}"
 
-    def _wait_for_rows(self, tenant: Tenant) -> None:
+    def _wait_for_rows(self, tenant: str, events: list[Event]) -> None:
         """The worker corrects the rows. Only a tombstone or a lost disk may need an operator."""
-        may_need_operator = tenant.tombstones or self._notes[0] == "lose_disks"
-        undecided = tenant.dropped & tenant.unscavenged
-        undecided_streams = {e.stream for e in tenant.appended if e.value in undecided}
+        may_need_operator = tenant in self._tombstoned or self._notes[0] == "lose_disks"
+        erasures = self._model.erasures[tenant]
+        undecided_streams = {event.stream for event in erasures.deleted & erasures.unscavenged}
 
         def are_right() -> bool:
             self._site.worker.check_running()
             behind = self._operator.behind(application.NAME, self._db)
-            entries = [entry for entry in behind if entry.store_id == tenant.id]
+            entries = [entry for entry in behind if entry.store_id == tenant]
             if may_need_operator and any(entry.loss for entry in entries):
-                self._notes.append(f"rebuilt {tenant.id} after the loss {entries[0].loss}")
+                self._notes.append(f"rebuilt {tenant} after the loss {entries[0].loss}")
                 self._operator.rebuild(
-                    application.NAME, self._db, store_id=tenant.id, accept_loss=True
+                    application.NAME, self._db, store_id=tenant, accept_loss=True
                 )
                 return False
-            rows = application.read_rows(self._site.folder, tenant.id)
+            rows = application.read_rows(self._site.folder, tenant)
             rows = [row for row in rows if row[0] not in undecided_streams]
-            return equals((rows, entries), (tenant.events, []))
+            return equals((rows, entries), (events, []))
 
-        wait_for(are_right, lambda: f"{self._label}: the rows of {tenant.id} stay wrong")
+        wait_for(are_right, lambda: f"{self._label}: the rows of {tenant} stay wrong")
 
 
-def _list_notes(tenant: Tenant) -> list[str]:
-    return sorted({event.stream for event in tenant.events if event.stream.startswith("note-")})
+def _to_values(events: Iterable[Event]) -> set[str]:
+    return {event.value for event in events}
 
 
 def _find_values(folders: Iterable[Path]) -> set[tuple[str, str]]:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from pyesdb.worker import StoreLag
+from tests.support.store_model import Backup, StoreModel
 from tests.support.worker.seeded.losses.application import PROJECTIONS, TABLES
 from tests.support.worker.seeded.losses.read_models import Rows
 
@@ -35,17 +36,16 @@ class Build:
 
 class Expected:
     def __init__(self) -> None:
-        self.histories = defaultdict[str, list[Event]](list)
-        """Each store's events, including the scavenged ones."""
-        self.scavenged = set[int]()
+        self.stores = StoreModel[Event]()
         self.builds = defaultdict[tuple[str, str], Build](Build)
         """By projection and store."""
 
     def numbers(self, store_id: str) -> set[int]:
-        return {event.number for event in self.histories[store_id]}
+        return {event.number for event in self.stores.get(store_id).history}
 
     def start_build(self, name: str, store_id: str) -> None:
-        self.builds[name, store_id] = Build({table: set(self.scavenged) for table in TABLES})
+        scavenged = {event.number for event in self.stores.erasures[store_id].gone}
+        self.builds[name, store_id] = Build({table: set(scavenged) for table in TABLES})
 
     def harm(
         self, name: str, store_id: str, loss: str, lost: dict[str, set[int]] | None = None
@@ -58,13 +58,14 @@ class Expected:
         for name in names:
             self.harm(name, store_id, "scavenged", dict.fromkeys(TABLES, numbers))
 
-    def set_back(self, store_id: str, length: int) -> None:
+    def set_back(self, backup: Backup[Event]) -> None:
         """Record a restore. All projections have passed the events that it loses."""
-        history = self.histories[store_id]
-        if any(event.type == "A" for event in history[length:]):
+        store_id = backup.store.id
+        lost = set(self.stores.get(store_id).history) - set(backup.store.history)
+        if any(event.type == "A" for event in lost):
             for name in PROJECTIONS:
                 self.harm(name, store_id, "history")
-        del history[length:]
+        self.stores.set_back(backup)
 
     def accept(self, name: str, store_id: str) -> None:
         build = self.builds[name, store_id]
@@ -76,7 +77,8 @@ class Expected:
             build.harm = build.lost = None
 
     def fold(self, store_id: str, absent: dict[str, set[int]]) -> Rows:
-        handled = {event.number for event in self.histories[store_id] if event.type == "A"}
+        history = self.stores.get(store_id).history
+        handled = {event.number for event in history if event.type == "A"}
         return Rows(tuple(sorted(handled - absent["entries"])), sum(handled - absent["totals"]))
 
     def find_violation(self, name: str, store_id: str, rows: Rows, entry: StoreLag | None) -> str:

@@ -58,6 +58,7 @@ class LossScenario:
     def __init__(self, folder: Path, seed: str) -> None:
         self._folder, self._seed, self._random = folder, seed, Random(seed)
         self._expected = Expected()
+        self._model = self._expected.stores
         self._numbers = count(1)
         self._stores: list[str] = []
         """All stores except `UNHANDLED`."""
@@ -76,6 +77,7 @@ class LossScenario:
             for _ in STORES:
                 self._create_store()
             self._server.db.create_store(UNHANDLED)
+            self._model.create(UNHANDLED)
             self._append(UNHANDLED, "BB")
             url = self._postgres.url
             self._workers = [self._server.new_worker(half, url) for half in ("threads", "tasks")]
@@ -128,7 +130,7 @@ class LossScenario:
             worker.check_running()
         for name in names:
             entries = {e.store_id: e for e in self._operator.behind(name, self._server.db)}
-            targets = {id_: self._application.target(name, id_) for id_ in self._all_stores()}
+            targets = {id_: self._application.target(name, id_) for id_ in self._model.live}
             rows = {target: read_models.read_rows(target) for target in set(targets.values())}
             for store_id, target in targets.items():
                 yield name, store_id, rows[target].get(store_id, Rows()), entries.get(store_id)
@@ -207,12 +209,10 @@ class LossScenario:
     def _choose(self, number: int) -> list[str]:
         return self._random.sample(self._stores, number)
 
-    def _all_stores(self) -> list[str]:
-        return [*self._stores, UNHANDLED]
-
     def _create_store(self) -> str:
         store_id = f"t-{len(self._stores)}"
         self._server.db.create_store(store_id)
+        self._model.create(store_id)
         self._stores.append(store_id)
         self._append(store_id, "ABA")
         return store_id
@@ -222,7 +222,7 @@ class LossScenario:
         events = [Event(next(self._numbers), type_, stream) for type_ in types]
         batch = [NewEvent(event.type, {"number": event.number, "plan": plan}) for event in events]
         self._server.db.store(store_id).append(stream, batch)
-        self._expected.histories[store_id] += events
+        self._model.append(store_id, events)
         return events[-1].number
 
     def _write(self, store_ids: Iterable[str], stream: str = "kept") -> None:
@@ -333,7 +333,7 @@ class LossScenario:
         return [
             (name, other_id)
             for name in names
-            for other_id in ([store_id] if name == "own" else self._all_stores())
+            for other_id in ([store_id] if name == "own" else self._model.live)
         ]
 
     # -- the read model loses a part
@@ -407,18 +407,19 @@ class LossScenario:
 
     def _scavenge(self, store_id: str, stream: str) -> set[int]:
         """Remove all events of a stream, and return their numbers."""
-        store, history = self._server.db.store(store_id), self._expected.histories[store_id]
-        numbers = {event.number for event in history if event.stream == stream}
+        store = self._server.db.store(store_id)
+        events = {event for event in self._model.get(store_id).history if event.stream == stream}
         store.delete_stream(stream)
+        self._model.erasures[store_id].delete(events)
         results: list[ScavengeResult] = []
 
         def is_removed() -> bool:
             results.append(store.scavenge())
-            return equals(sum(result.events for result in results), len(numbers))
+            return equals(sum(result.events for result in results), len(events))
 
         wait_for(is_removed, lambda: f"{self._label}: {store_id} keeps events: {results[-1]}")
-        self._expected.scavenged |= numbers
-        return numbers
+        self._model.erasures[store_id].scavenge()
+        return {event.number for event in events}
 
     def _scavenge_while_running(self) -> None:
         """The projections are busy with a slow event, and have yet to read the deleted ones."""
@@ -449,13 +450,13 @@ class LossScenario:
 
         The first store loses handled events, the second only unhandled ones, and the others none.
         """
-        lengths = [len(self._expected.histories[store_id]) for store_id in store_ids]
+        backups = [self._model.back_up(store_id) for store_id in store_ids]
         self._write(store_ids[:1])
         self._append(store_ids[1], "BBB")
         self._settle()
         yield
-        for store_id, length in zip(store_ids, lengths, strict=True):
-            self._expected.set_back(store_id, length)
+        for backup in backups:
+            self._expected.set_back(backup)
 
     def _grow(self, store_ids: Sequence[str]) -> None:
         """Append so many events that the stores end past their checkpoints."""
@@ -505,7 +506,7 @@ class LossScenario:
     def _replace_directory(self) -> None:
         """The stores keep their incarnations, and have grown before a worker sees them again."""
         server, [store_id] = self._server, self._choose(1)
-        length = len(self._expected.histories[store_id])
+        backup = self._model.back_up(store_id)
         server.kill()
         copy = shutil.copytree(server.data, self._folder / "older-data")
         server.start()
@@ -516,7 +517,7 @@ class LossScenario:
             shutil.rmtree(server.data)
             copy.rename(server.data)
             server.start()
-            self._expected.set_back(store_id, length)
+            self._expected.set_back(backup)
             self._grow([store_id])
 
 

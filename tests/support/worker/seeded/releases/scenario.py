@@ -23,6 +23,7 @@ from pyesdb.projections import Projection
 from tests.support.programs import library
 from tests.support.projections.fixtures import started_postgres
 from tests.support.redis_server import started_redis
+from tests.support.store_model import StoreModel
 from tests.support.worker.processes import WorkerProcess, to_url, wait_for
 from tests.support.worker.seeded.losses.application import PREFIX
 from tests.support.worker.seeded.losses.read_models import Rows, read_rows
@@ -69,10 +70,8 @@ class ReleaseScenario:
         self._numbers = count(1)
         self._release = Release()
         """The newest release that was deployed."""
-        self._handled: dict[str, list[int]] = {}
-        """For each tenant that exists: the numbers of its events of type A."""
-        self._purged: list[str] = []
-        """The ids that a new tenant may take."""
+        self._model = StoreModel[int]()
+        """It has only the events of type A, as their numbers."""
         self._notes: list[str] = []
         """The seeded choices of this round."""
 
@@ -107,7 +106,7 @@ class ReleaseScenario:
         if change == "sign_up":
             store_id = self._choose_free_id()
         else:
-            store_id = self._random.choice(list(self._handled))
+            store_id = self._random.choice(list(self._model.live))
         if kill in TRAPS:
             self._set_trap(change, kill, store_id)
         getattr(self, f"_{change}")(store_id)
@@ -119,7 +118,7 @@ class ReleaseScenario:
             self._site.kill(index)
             self._site.restart(index)
         self._write_to_some()
-        while len(self._handled) < TENANTS:
+        while len(self._model.live) < TENANTS:
             self._sign_up(f"{PREFIX}{next(self._numbers)}")
         self._settle()
         traps = [path.name for path in self._folder.glob("trap-*")]
@@ -141,23 +140,22 @@ class ReleaseScenario:
 
     def _sign_up(self, store_id: str) -> None:
         self._db.create_store(store_id)
-        self._handled[store_id] = []
+        self._model.create(store_id)
         self._write(store_id)
 
     def _purge(self, store_id: str) -> None:
         self._db.remove_store(store_id, purge=True)
-        del self._handled[store_id]
-        self._purged.append(store_id)
+        self._model.purge(store_id)
 
     def _set_back(self, store_id: str) -> None:
         """The checkpoints may be before the backup's end, at it, or past it."""
         path = self._folder / f"backup-{next(self._numbers)}"
         self._db.backup_store(store_id, path)
-        kept = list(self._handled[store_id])
+        backup = self._model.back_up(store_id)
         if self._decide("loses events", 0.8):
             self._write(store_id)
         self._db.restore_backup(path, replace=True)
-        self._handled[store_id] = kept
+        self._model.set_back(backup)
         self._write(store_id)
 
     def _deploy(self, store_id: str) -> None:
@@ -182,7 +180,7 @@ class ReleaseScenario:
             self._wait_until_ready(first)
         else:
             self._stop(second)
-        others = [store_id for store_id in self._handled if store_id != trapped_id]
+        others = [store_id for store_id in self._model.live if store_id != trapped_id]
         purged_id, restored_id = self._random.sample(others, 2)
         self._sign_up(f"{PREFIX}{next(self._numbers)}")
         self._set_back(restored_id)
@@ -205,8 +203,9 @@ class ReleaseScenario:
         return is_chosen
 
     def _choose_free_id(self) -> str:
-        if self._purged and self._decide("purged id"):
-            return self._purged.pop()
+        purged_ids = self._model.removed_ids - self._model.live.keys()
+        if purged_ids and self._decide("purged id"):
+            return max(purged_ids)
         return f"{PREFIX}{next(self._numbers)}"
 
     def _write(self, store_id: str) -> None:
@@ -215,11 +214,11 @@ class ReleaseScenario:
         pairs = list(zip(types, numbers, strict=True))
         events = [NewEvent(type_, {"number": number}) for type_, number in pairs]
         self._db.store(store_id).append("events", events)
-        self._handled[store_id] += [number for type_, number in pairs if type_ == "A"]
+        self._model.append(store_id, [number for type_, number in pairs if type_ == "A"])
 
     def _write_to_some(self) -> None:
         """The other tenants stay quiet, so that no event reminds a worker of them."""
-        for store_id in self._random.sample(list(self._handled), 2):
+        for store_id in self._random.sample(list(self._model.live), 2):
             self._write(store_id)
 
     # -- workers
@@ -279,7 +278,7 @@ class ReleaseScenario:
                 work.extend(map(str, behind.values()))
                 differences = self._compare(projection)
                 work.extend(differences.values())
-                for store_id in (differences.keys() & self._handled.keys()) - behind.keys():
+                for store_id in (differences.keys() & self._model.live.keys()) - behind.keys():
                     is_named = store_id in find_behind(projection)
                     assert is_named, f"{self._label}: up to date, but {differences[store_id]}"
             work.extend(self._find_purged_checkpoints())
@@ -294,8 +293,9 @@ class ReleaseScenario:
         else:
             content = {key: self._read_cache(key) for key in self._redis.scan_iter()}
         differences: dict[str, str] = {}
-        for store_id in content.keys() | self._handled.keys():
-            values = [self._release.to_value(n) for n in self._handled.get(store_id, ())]
+        histories = {store_id: store.history for store_id, store in self._model.live.items()}
+        for store_id in content.keys() | histories.keys():
+            values = [self._release.to_value(n) for n in histories.get(store_id, ())]
             fold = Rows(tuple(values), sum(values))
             rows = content.get(store_id, Rows())
             if rows != fold:
@@ -312,5 +312,5 @@ class ReleaseScenario:
             for suffix in self._release.suffix, *self._release.replaces:
                 name = f"{projection}-{suffix}"
                 for store_id in Projection(name).stores(target):
-                    if store_id not in self._handled:
+                    if store_id not in self._model.live:
                         yield f"{name} has a checkpoint of the purged {store_id}"
