@@ -45,7 +45,8 @@ class HistoryCheck:
             return False
         else:
             self._waiting[key] = [call]
-            call.client.share.blocking.put(partial(self._check, call, key, message.mark))
+            check = partial(self._check, call, key, message.mark)
+            call.client.put_lookup(message.store, call.client.share.blocking.put, check)
         return True
 
     def _check(self, call: ClientCall, key: _Key, mark: m.Mark) -> None:
