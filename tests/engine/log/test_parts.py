@@ -49,13 +49,10 @@ class Store:
                 self.log.settle(batch)
 
     def propose(self, name: bytes, expires: int = 2 * START) -> Batch:
-        batch = Batch([c.with_digest(c.Barrier, name)], expires, on_current=self._on_current)
+        batch = Batch([c.with_digest(c.Barrier, name)], expires)
         self.calls[name] = batch
         self.log.propose(batch)
         return batch
-
-    def _on_current(self, _: int) -> None:
-        raise AssertionError("an index may lack committed messages, so it cannot answer a barrier")
 
 
 def messages(stream: SharedLog) -> list[list[Any]]:
@@ -298,3 +295,120 @@ def test_close_waits_for_the_delivery_in_progress(stream: SharedLog) -> None:
     stream.settle()
     closing.join()
     assert events == ["delivered", "closed"]
+
+
+class Reader:
+    """A store's `PeriodLog` in the shared stream, with the answers to its barriers."""
+
+    def __init__(self, node: SimulatedCarrier) -> None:
+        self.file: list[c.Entry] = []
+        self.answers: list[object] = []
+        self.record = LogRecord(1, (Period("m", 0),), None)
+        self.source: Any = SimpleNamespace(
+            record=lambda: self.record,
+            follow=lambda period: node.log(1, period.after),
+            is_abandoned=lambda _: False,
+            is_sealed=lambda: False,
+            chain=lambda _: b"",
+            end=End,
+            due=list,
+            call_later=node.call_later,
+        )
+        self.log = PeriodLog(self.source)
+        self.log.start(0, 0, self.file.extend)
+
+    def read(self, *commands: c.Command) -> None:
+        def answer(value: object) -> None:
+            self.answers.append(value)
+            self.log.settle(batch)
+
+        barrier = c.with_digest(c.Barrier, b"read")
+        batch = Batch([*commands, barrier], 2 * START, answer, lambda: answer("sealed"))
+        self.log.propose(batch)
+
+
+def test_the_barriers_of_all_stores_share_a_message_without_a_part(stream: SharedLog) -> None:
+    node = SimulatedCarrier(stream)
+    readers = [Reader(node), Reader(SimulatedCarrier(stream))]
+    other, answers = Store(node, 2), list[int]()
+    readers[0].read()
+    other.log.propose(Batch([c.with_digest(c.Barrier, b"read")], 2 * START, answers.append))
+    stream.settle()
+    assert messages(stream) == [[]]
+    assert (readers[0].answers, answers) == ([0], [0])
+    assert readers[0].file == readers[1].file == other.file == []
+
+
+def test_a_barrier_is_answered_after_the_entries_before_its_message(stream: SharedLog) -> None:
+    store, answers = Store(SimulatedCarrier(stream)), list[int]()
+    store.error = NotYetError(1.0)
+    store.propose(b"earlier")
+    while not stream.entries:
+        stream.step()
+    store.log.propose(Batch([c.with_digest(c.Barrier, b"read")], 2 * START, answers.append))
+    for _ in range(50):
+        stream.step()
+    assert (len(stream.entries), answers) == (2, [])
+    store.error = None
+    stream.settle()
+    assert (len(store.file), answers) == (1, [1])
+
+
+def test_a_message_in_flight_answers_no_later_barrier(stream: SharedLog) -> None:
+    node = SimulatedCarrier(stream)
+    reader = Reader(node)
+    reader.read()
+    while not node.logs.sender._flights:
+        stream.step()
+    assert not node.logs.index.messages
+    reader.read()
+    stream.settle()
+    assert (messages(stream), reader.answers) == ([[], []], [0, 0])
+
+
+def test_a_held_log_repeats_its_barrier(stream: SharedLog, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = SimulatedCarrier(stream)
+    reader = Reader(node)
+    reader.read()
+    while not node.logs.sender._flights:
+        stream.step()
+    node.logs.hold()
+    with monkeypatch.context() as patch:
+        patch.setattr(node.logs, "list_unconfirmed", dict)
+        stream.settle()
+    assert (len(stream.entries), reader.answers) == (1, [])
+    node.confirm()
+    stream.settle()
+    assert (len(stream.entries), reader.answers) == (2, [0])
+
+
+def test_a_barrier_after_a_close_is_answered_in_the_next_period(stream: SharedLog) -> None:
+    writer, reader = Reader(SimulatedCarrier(stream)), Reader(SimulatedCarrier(stream))
+    writer.log.end_period()
+    reader.read()
+    stream.settle()
+    assert (len(reader.file), reader.answers) == (1, [])
+    Store(SimulatedCarrier(stream), 1, 1).propose(b"in the next period")
+    stream.settle()
+    reader.record = LogRecord(2, (Period("m", 0), Period("m", 1)), None)
+    reader.log.advance()
+    stream.settle()
+    assert reader.answers == [2]
+
+
+@pytest.mark.parametrize(("state", "answers"), [("is_sealed", ["sealed"]), ("is_abandoned", [])])
+def test_a_barrier_confirms_no_sealed_store_and_no_abandoned_period(
+    stream: SharedLog, state: str, answers: list[str]
+) -> None:
+    reader = Reader(SimulatedCarrier(stream))
+    reader.read()
+    setattr(reader.source, state, lambda *_: True)
+    stream.settle()
+    assert (messages(stream), reader.answers) == ([[]], answers)
+
+
+def test_a_barrier_with_another_command_is_an_entry(stream: SharedLog) -> None:
+    reader = Reader(SimulatedCarrier(stream))
+    reader.read(c.with_digest(c.Tidy, b"claim"))
+    stream.settle()
+    assert (len(reader.file), reader.answers) == (1, [])

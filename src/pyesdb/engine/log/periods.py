@@ -356,9 +356,23 @@ class PeriodLog:
         New settings do not wake a sleeping store, so any batch may have to carry them.
         """
         due = [command for command in self._source.due() if command not in batch.commands]
-        sent = Batch([*due, *batch.commands], batch.expires) if due else batch
+        sent = batch
+        if due:
+            sent = Batch([*due, *batch.commands], batch.expires)
+        elif batch.on_current is not None:
+            sent = Batch(batch.commands, batch.expires, partial(self._on_current, stream, batch))
         self._batches[batch] = sent
         stream.propose(sent)
+
+    def _on_current(self, stream: Log, batch: Batch, last: int) -> None:
+        """Answer barriers that a stream has confirmed. After a `Close`, the next period must."""
+        with self._mutex:
+            if stream is not self._get_open_stream():
+                return
+        if self._source.is_sealed():
+            _refuse_as_sealed([batch])
+        elif batch.on_current is not None:
+            batch.on_current(last)
 
     def _on_entries(self, stream: Log, entries: Sequence[Entry]) -> None:
         """Deliver the entries of a stream, up to its first `Close`."""
