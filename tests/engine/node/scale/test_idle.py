@@ -322,6 +322,19 @@ def test_expired_stores_in_the_trash_are_erased(clock: Any, data_dir: Path) -> N
         assert db.trash() == []
 
 
+def test_the_trash_expires_after_a_restart_although_no_store_is_used(
+    clock: Any, data_dir: Path
+) -> None:
+    with pyesdb.open(data_dir, durability="os") as db:
+        db.create_store("acme")
+        db.remove_store("acme")
+    with pyesdb.open(data_dir, durability="os") as db:
+        clock.move(hours=25)
+        assert list((data_dir / "trash").iterdir())
+        node_of(db).periodic_tasks.run("trash")
+        assert list((data_dir / "trash").iterdir()) == []
+
+
 def test_a_store_without_handles_is_dropped_from_memory(data_dir: Path) -> None:
     """What remains of a store at rest without a handle is its line in the catalog."""
     with pyesdb.open(data_dir, durability="os") as db:
