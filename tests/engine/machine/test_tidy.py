@@ -10,11 +10,13 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.engine.machine import tidy
 from pyesdb.engine.store.checking.verify import verify_file
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import commands as c
 from pyesdb.model.formats.encoding import payload_key
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event, value
 from tests.support.scale.tools import node_of
+from tests.support.waiting import equals, until
 
 MANY = 3000
 
@@ -203,8 +205,6 @@ def test_a_store_finishes_pending_work_and_answers_correctly_meanwhile(data_dir:
 def test_the_next_process_finishes_pending_work(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from pyesdb.engine.store.runtime import StoreRuntime
-
     with pyesdb.open(data_dir, durability="os") as db:
         db.store().append("s", [NewEvent("E", {"a": n % 9}) for n in range(3000)])
         with monkeypatch.context() as patch:
@@ -219,6 +219,28 @@ def test_the_next_process_finishes_pending_work(
             assert applier.is_open
         assert store.verify().problems == ()
         assert store.append("s", NewEvent("E"), expected=pyesdb.StreamState.EXISTS).version == 3001
+
+
+def test_the_next_process_finishes_an_index_although_it_only_reads(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pyesdb.open(data_dir, durability="os") as db, monkeypatch.context() as patch:
+        db.store().append("s", [NewEvent("E", {"a": n % 9}) for n in range(600)])
+        patch.setattr(StoreRuntime, "_queue_tidy_step", lambda _: None)
+        db.update_store("default", indexed_payload=["a"])
+    with pyesdb.open(data_dir, durability="os") as db:
+        store = db.store()
+        assert len(list(store.read_all(select=select.payload({"a": 3})))) == 67
+        runtime = node_of(db).runtime("default")
+
+        def read_indexed_paths() -> tuple[str, ...]:
+            return tidy.indexed_paths(runtime.peek(lambda reader: dict(reader.all("meta"))))
+
+        assert read_indexed_paths() == ()
+        node_of(db).periodic_tasks.run("age")
+        assert runtime.applier.commits
+        until(lambda: equals(read_indexed_paths(), ("a",)))
+        assert store.verify().problems == ()
 
 
 def test_a_step_is_bounded_by_bytes_too(lab: Lab) -> None:
