@@ -10,10 +10,10 @@ import os
 import shutil
 import signal
 import sys
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Collection, Generator, Iterator
 from contextlib import closing, suppress
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -35,7 +35,23 @@ from tests.support.machine.plugin import (  # noqa: F401  (a hook, and a fixture
 )
 from tests.support.options import absent
 from tests.support.replicated.nodes import replicate
-from tests.support.targets import CLUSTER, FACES, KINDS, PROCESSES, REPLICATED, TARGETS
+from tests.support.restarted import (  # noqa: F401  (a fixture)
+    ERASURE_AND_BACKUP,
+    Restarting,
+    Restarts,
+    restart,
+    used_directories,
+)
+from tests.support.targets import (
+    CLUSTER,
+    FACES,
+    KINDS,
+    LOCAL,
+    PROCESSES,
+    REMOTE,
+    REPLICATED,
+    TARGETS,
+)
 
 preload()  # a module that is first imported under a monkeypatch would keep the patched name
 
@@ -239,13 +255,40 @@ def db(
 ) -> Any:
     kind = own_store_id(face) if "own_store" in request.fixturenames else "default"
     params = request.node.callspec.params if hasattr(request.node, "callspec") else {}
-    shutil.copytree(templates(params.get("store", kind)), data_dir)
+    kind = params.get("store", kind)
+    is_marked = request.node.get_closest_marker("restarted") is not None
+    if kind == "restarted" or ("store" not in params and "restarted" in KINDS):
+        return open_restarted(request, kind, methods=None)
+    if is_marked and params.get("store", "default") == "default":
+        return open_restarted(request, kind, ERASURE_AND_BACKUP)
+    shutil.copytree(templates(kind), data_dir)
     data_dir.chmod(0o700)
     if params.get("store") == "replicated":
         replicate(request.getfixturevalue("monkeypatch"))
     if params.get("store") == "created":
         return open_db(data_dir, durability="os", config={"memory_budget_bytes": "10MB"})
     return open_db(data_dir, durability="os")
+
+
+def open_restarted(
+    request: pytest.FixtureRequest, store_id: str, methods: Collection[str] | None
+) -> Any:
+    """Open a database with a past. In this process, it also restarts; see `Restarts`."""
+    directory = request.getfixturevalue("data_dir")
+    request.getfixturevalue("used_directories").copy_to(directory, store_id)
+    database = request.getfixturevalue("open_db")(directory, durability="os")
+    face_name = request.node.callspec.params["face"]
+
+    def restart_server() -> None:
+        serving = request.getfixturevalue("face").serving[directory.resolve()]
+        restart(serving.database, directory, serving.server)
+        database.templates()  # waits until the client has reconnected
+
+    if face_name in REMOTE:
+        return Restarting(database, Restarts(restart_server, methods))
+    if face_name in LOCAL and not REPLICATED:
+        return Restarting(database, Restarts(partial(restart, database, directory), methods))
+    return database
 
 
 def store_of_kind(database: Any, kind: str) -> Any:
@@ -302,7 +345,10 @@ def kept_store(
     """One store, on every target, for all tests of a module that only read or expect a refusal."""
     kind, name = request.param
     directory = tmp_path_factory.mktemp("kept") / "data"
-    shutil.copytree(templates(kind), directory)
+    if kind == "restarted":
+        request.getfixturevalue("used_directories").copy_to(directory, kind)
+    else:
+        shutil.copytree(templates(kind), directory)
     with pytest.MonkeyPatch.context() as patch:
         if kind == "replicated":
             replicate(patch)

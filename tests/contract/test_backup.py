@@ -19,6 +19,8 @@ from pyesdb.platform import files as system_files
 from pyesdb.transfer import export_events
 from tests.support.contract.tools import new_events, output_of
 
+pytestmark = pytest.mark.restarted
+
 
 @pytest.fixture
 def target(tmp_path: Path) -> Path:

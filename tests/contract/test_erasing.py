@@ -15,9 +15,12 @@ from pyesdb.engine.store import leftovers
 from tests.support.contract.erasing import MARKER, found
 from tests.support.targets import REPLICATED
 
-pytestmark = pytest.mark.not_on(
-    "cluster", reason="it changes or compares files while no server has them open"
-)
+pytestmark = [
+    pytest.mark.restarted,
+    pytest.mark.not_on(
+        "cluster", reason="it changes or compares files while no server has them open"
+    ),
+]
 
 
 def is_clean(result: pyesdb.ScavengeResult) -> bool:
@@ -199,6 +202,7 @@ def test_files_shrink_by_the_reported_number_of_bytes(shop: Any, data_dir: Path)
     def size() -> int:
         return sum(p.stat().st_size for p in (data_dir / "stores" / "shop").glob("store.db*[bl]"))
 
+    assert shop.scavenge().events == 0  # the restart before the first scavenge changes the sizes
     for _ in range(10):
         shop.append("s", [NewEvent("T", {"p": "x" * 1000})] * 500)
     shop.truncate_stream("s", before_version=4990)

@@ -17,9 +17,12 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.versions import ANY
 from tests.support.contract.erasing import MARKER, found
 
-pytestmark = pytest.mark.not_on(
-    "replicated", reason="only real nodes erase their logs, which tests/cluster/periods covers"
-)
+pytestmark = [
+    pytest.mark.restarted,
+    pytest.mark.not_on(
+        "replicated", reason="only real nodes erase their logs, which tests/cluster/periods covers"
+    ),
+]
 patches_the_node = pytest.mark.not_on("siblings", "processes", reason="no patch reaches the server")
 ADA: dict[str, Any] = {"person": "c1", "streams": ["customer-c1"], "reason": "request 4711"}
 EMAIL: dict[str, Any] = {"person": "customer.id", "personal": {"customer.email": ""}}

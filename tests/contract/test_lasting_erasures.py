@@ -10,6 +10,8 @@ import pyesdb
 from pyesdb import NewEvent, select
 from tests.support.purging import erase_person
 
+pytestmark = pytest.mark.restarted
+
 FIELDS = [{"type": "Issued", "person": "customer", "personal": {"email": ""}}]
 
 

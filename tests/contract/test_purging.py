@@ -8,6 +8,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 
+pytestmark = pytest.mark.restarted
+
 
 @pytest.fixture(autouse=True)
 def acme(db: Any) -> None:

@@ -12,6 +12,8 @@ from pyesdb import NewEvent, StreamState, select
 from tests.support.contract.erasing import MARKER, found
 from tests.support.targets import REPLICATED
 
+pytestmark = pytest.mark.restarted
+
 MASK: dict[str, Any] = {"data": {"customer.email": "***"}, "reason": "ticket 7"}
 ADA = select.payload({"customer.email": MARKER})
 

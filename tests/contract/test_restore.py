@@ -21,6 +21,8 @@ from pyesdb.model.commands import Seal, catalog_command
 from tests.support.contract.tools import everything, new_events, positions, versions
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.restarted
+
 TRAILER = Struct(">8sIQ32s")
 
 

@@ -10,13 +10,16 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.operations import back_up, backups_in, every
 from tests.support.earlier_catalogs import catalogs_beginning_after
+from tests.support.restarted import UsedDirectories, restart
 
 
 @pytest.fixture
-def two(data_dir: Path) -> Any:
+def two(data_dir: Path, used_directories: UsedDirectories) -> Any:
+    used_directories.copy_to(data_dir)
     with pyesdb.open(data_dir, durability="os") as db:
         for name in ("a", "b"):
             db.create_store(name).append("s", NewEvent("E", name))
+        restart(db, data_dir)
         yield db
 
 

@@ -16,12 +16,15 @@ from pyesdb.operations.backup_files import try_read_manifest
 from pyesdb.operations.backup_schedule import BackupSchedule
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
+from tests.support.restarted import UsedDirectories, restart
 
 
 @pytest.fixture
-def shop(data_dir: Path) -> Iterator[Any]:
+def shop(data_dir: Path, used_directories: UsedDirectories) -> Iterator[Any]:
+    used_directories.copy_to(data_dir)
     with pyesdb.open(data_dir, durability="os") as db:
         db.create_store("acme").append("s", NewEvent("Moved", {"name": "Ada"}))
+        restart(db, data_dir)
         yield db
 
 

@@ -17,14 +17,17 @@ from pyesdb.model.calls.administration import CompareBackup
 from pyesdb.operations import BackedUp, back_up, backups_in
 from pyesdb.testing import frozen_clock
 from tests.support.cli.fixtures import run_here
+from tests.support.restarted import UsedDirectories, restart
 from tests.support.server.tools import serving
 
 
 @pytest.fixture
-def shop(data_dir: Path) -> Iterator[pyesdb.Database]:
+def shop(data_dir: Path, used_directories: UsedDirectories) -> Iterator[pyesdb.Database]:
+    used_directories.copy_to(data_dir)
     with pyesdb.open(data_dir, durability="os") as db:
         db.save_template("small", max_events=100)
         db.create_store("a", template="small").append("ada", NewEvent("Moved", "Ada Lovelace"))
+        restart(db, data_dir)
         yield db
 
 

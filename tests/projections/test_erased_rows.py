@@ -78,6 +78,7 @@ class Club:
         return [entry.loss for entry in result_of(self.worker.behind("people"))]
 
 
+@pytest.mark.smoke
 def test_a_redaction_causes_one_rebuild(rig: Harness) -> None:
     club = Club(rig)
     club.redact("ada")
@@ -88,6 +89,7 @@ def test_a_redaction_causes_one_rebuild(rig: Harness) -> None:
     assert club.ids() == [4, 5, 6]
 
 
+@pytest.mark.smoke
 def test_a_running_worker_follows_each_erasure_without_a_new_event(rig: Harness) -> None:
     club = Club(rig)
     with rig.running(club.worker):

@@ -15,7 +15,7 @@ TARGETS = (
     *("processes", "processes-forwarded"),
     *("cluster", "cluster-async", "cluster-elsewhere"),
 )
-KINDS = "default", "created", "recovered", "restored", "copied", "idle", "replicated"
+KINDS = "default", "created", "recovered", "restored", "copied", "idle", "replicated", "restarted"
 OPTIONAL = (
     *("libraries", "nats", "postgresql", "redis", "history"),
     *("encryption", "web", "s3", "deploy", "java"),

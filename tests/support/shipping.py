@@ -15,6 +15,7 @@ from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.clock import Clock
 from tests.support.purging import begin_purge
+from tests.support.restarted import restart
 
 
 class Site:
@@ -27,7 +28,9 @@ class Site:
         self.shipper = Shipper(node_of(self.db), self.url)
 
     def restart_shipper(self) -> None:
+        """Restart the database too, as the end of a shipper's process does."""
         self.shipper.close()
+        restart(self.db, self.data, **self._options)
         self.shipper = Shipper(node_of(self.db), self.url)
 
     def write(self, store_id: str, text: str, *, ship: bool = True) -> datetime:
@@ -65,7 +68,9 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, clock: Clock) -> Iterator[Site]:
+def site(request: pytest.FixtureRequest, tmp_path: Path, clock: Clock) -> Iterator[Site]:
+    """Its database has a past."""
+    request.getfixturevalue("used_directories").copy_to(tmp_path / "site")
     with closing(Site(tmp_path, clock)) as site:
         yield site
 

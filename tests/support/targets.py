@@ -28,11 +28,13 @@ _FACES_OF_KINDS = {
     "copied": LOCAL[-1:],
     "idle": LOCAL[-1:],
     "replicated": LOCAL,
+    "restarted": tuple(face for face in FACES if face in LOCAL + REMOTE + PROCESSES),
 }
 """The sync and the async API share the code that creates a store, so one is enough for most kinds.
 To a client, all kinds are alike. An idle store closes its files before each call. The writes of a
 replicated one go through a simulated log (tests/support/replicated/nodes.py). A created one has the
-small caches of a quiet store among many, and reads with its write connection."""
+small caches of a quiet store among many, and reads with its write connection. A restarted one
+(tests/support/restarted.py) also runs on a single server, which has state of its own."""
 
 KINDS = tuple(chosen.kind) or ("default",)
 TARGETS = [(kind, face) for kind in KINDS for face in _FACES_OF_KINDS[kind]]

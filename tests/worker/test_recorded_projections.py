@@ -46,6 +46,7 @@ def list_records(db: pyesdb.Database) -> projection_records.Records:
     return projection_records.read_records(node_of(db))[0]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("call", ["run", "run_until_idle"])
 def test_a_stopped_projection_holds_only_the_events_that_it_has_not_read(
     rig: Harness, monkeypatch: pytest.MonkeyPatch, call: str
@@ -114,6 +115,7 @@ def test_no_projection_holds_the_erasure_of_named_streams(
     assert (result.events, result.erased) == (1, True)
 
 
+@pytest.mark.smoke
 def test_a_removed_projection_holds_nothing(rig: Harness) -> None:
     worker, store = create_worker(rig), rig.db.create_store("t-1")
     with rig.running(worker):

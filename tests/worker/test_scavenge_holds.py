@@ -19,6 +19,7 @@ from pyesdb.operations.scavenge_schedule import RETRY_S, ScavengeSchedule
 from pyesdb.runtime.concurrency.groups import ConsumerGroups
 from tests.support.clock import Clock
 from tests.support.replicated.nodes import replicate
+from tests.support.restarted import UsedDirectories
 from tests.support.worker.reported import NOW, ReportedWorker
 
 
@@ -28,7 +29,8 @@ def no_wait(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def db(data_dir: Path) -> Iterator[pyesdb.Database]:
+def db(data_dir: Path, used_directories: UsedDirectories) -> Iterator[pyesdb.Database]:
+    used_directories.copy_to(data_dir)
     with pyesdb.open(data_dir, durability="os") as db:
         yield db
 

@@ -22,13 +22,16 @@ class Serving:
 
     def __init__(self, database: Any) -> None:
         self.database = database
-        self._server = tools.Serving(database, authenticate=lambda _: Identity("test"))
-        self.application = self._server.app
-        self.url = self._server.url()
+        self.server = tools.Serving(database, authenticate=lambda _: Identity("test"))
+        self.url = self.server.url()
         self.clients: list[Any] = []
 
+    @property
+    def application(self) -> Any:
+        return self.server.app
+
     def close(self) -> None:
-        self._server.close()
+        self.server.close()
         self.database.close()
 
 

@@ -94,6 +94,7 @@ def kit_of(kind: str, folder: Path, request: pytest.FixtureRequest) -> Kit:
         library("django")  # a skip inside `Kit` would leave its database open
     server = request.getfixturevalue("postgres") if needs_postgres(kind) else None
     runner = request.getfixturevalue("runner") if kind.startswith("async") else None
+    request.getfixturevalue("used_directories").copy_to(folder / "data", "s")
     return Kit(kind, folder, runner, server)
 
 

@@ -107,7 +107,7 @@ class Kit:
         self.db = self.call(
             pyesdb.open_async if self.is_async else pyesdb.open, folder / "data", durability="os"
         )
-        self.store = self.call(self.db.create_store, "s")
+        self.store = self.call(self.db.create_store, "s", exist_ok=True)
         self.connect_args: dict[str, Any] = {}
         """For the engines that `new_target` creates."""
         self.target = self.new_target()

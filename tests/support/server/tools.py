@@ -1,5 +1,6 @@
 """A server in this process, whose clients need tokens. With `--processes`, it is process 0."""
 
+import socket
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -12,7 +13,7 @@ import uvicorn
 from pyesdb.embedded.database import node_of
 from pyesdb.server.app import App
 from pyesdb.server.calls.shared import ServiceOptions
-from pyesdb.server.listening import listen
+from pyesdb.server.listening import Listener, listen
 from pyesdb.server.running import build_uvicorn_config
 from tests.support.options import chosen
 
@@ -27,7 +28,13 @@ class Serving:
         tls: tuple[Path, Path] | None = None,
         **access: Any,
     ) -> None:
-        options = options or ServiceOptions(access, access.pop("authenticate", None))
+        self._database = database
+        self._options = options or ServiceOptions(access, access.pop("authenticate", None))
+        self._tls = tls
+        self._start(listen("127.0.0.1", 0))
+
+    def _start(self, listener: Listener) -> None:
+        database, options, tls = self._database, self._options, self._tls
         self._stack, group = ExitStack(), None
         is_node = options.overview is not None or node_of(database).replication is not None
         if chosen.processes > 1 and not is_node:
@@ -36,7 +43,7 @@ class Serving:
 
             siblings = forked_siblings(chosen.processes, database, options)
             group, options = self._stack.enter_context(siblings)
-        self.listener = listener = listen("127.0.0.1", 0)
+        self.listener = listener
         self.port = listener.getsockname()[1]
         self.app = App(database, options)
         self._stack.callback(self.app.close)
@@ -60,6 +67,15 @@ class Serving:
 
     def url(self, token: str = "", store: str = "") -> str:
         return f"pyesdb://{token}{'@' if token else ''}127.0.0.1:{self.port}/{store}"
+
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Stop the server, and start a new one after the block. No other process gets the port."""
+        kept = socket.fromfd(self.listener.fileno(), socket.AF_INET, socket.SOCK_STREAM)
+        with kept:
+            self.close()
+            yield
+            self._start(Listener(socket.AF_INET, kept.detach()))
 
     def close(self) -> None:
         self._server.should_exit = True

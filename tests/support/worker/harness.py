@@ -71,6 +71,8 @@ class Harness:
         """A handle on the directory, even if `db` is a client."""
         self.handled: list[tuple[str, int]] = []
         """The store and the position of each event that `note` has got."""
+        self.before_run: Callable[[], None] = lambda: None
+        """Called before `running` starts a worker."""
         self._run: Future[Any] | None = None
 
     def worker(self, **options: Any) -> Any:
@@ -91,6 +93,7 @@ class Harness:
 
     @contextmanager
     def running(self, worker: Any) -> Iterator[Future[Any]]:
+        self.before_run()
         with ThreadPoolExecutor(1) as pool:
             self._run = run = pool.submit(lambda: result_of(worker.run()))
             try:
