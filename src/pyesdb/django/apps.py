@@ -1,5 +1,7 @@
 """Registers the app with Django."""
 
+from importlib import import_module
+
 import django
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
@@ -23,3 +25,5 @@ class PyesdbConfig(AppConfig):
     def ready(self) -> None:
         """Report a malformed setting before the first request, and mask its token."""
         mask_token(read_settings().target)
+        # It must see all overrides of settings, also under `-X lazy_imports=all`.
+        import_module("pyesdb.django.runners")
