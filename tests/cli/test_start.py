@@ -4,7 +4,7 @@ import ast
 import signal
 import subprocess
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from http.client import HTTPConnection
 from importlib.util import find_spec
@@ -18,6 +18,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.cli import command_table, main
 from tests.support.cli.fixtures import run_here
+from tests.support.server.tools import serving
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -131,22 +132,15 @@ def test_a_mistyped_command_gets_a_suggestion() -> None:
     assert "'append'" in run_here("apend").err
 
 
-def import_statements(module: str, *, for_types: bool) -> set[str]:
-    """The package's modules that a module's source imports anywhere, also inside functions."""
-
-    def visit(node: ast.AST) -> Iterator[str]:
-        if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("pyesdb"):
-            yield from (node.module or "", *(f"{node.module}.{each.name}" for each in node.names))
-        elif for_types or not (isinstance(node, ast.If) and is_type_checking(node.test)):
-            for child in ast.iter_child_nodes(node):
-                yield from visit(child)
-
-    def is_type_checking(test: ast.expr) -> bool:
-        return isinstance(test, ast.Name) and test.id == "TYPE_CHECKING"
-
+def import_statements(module: str) -> set[str]:
+    """The package's modules that a module's source imports anywhere, also lazily."""
     source = source_of(module)
     assert source is not None, module
-    return set(filter(source_of, visit(ast.parse(source.read_text("utf-8")))))
+    names: set[str] = set()
+    for node in ast.walk(ast.parse(source.read_text("utf-8"))):
+        if isinstance(node, ast.ImportFrom) and node.module and node.module.startswith("pyesdb"):
+            names |= {node.module, *(f"{node.module}.{each.name}" for each in node.names)}
+    return set(filter(source_of, names))
 
 
 def source_of(module: str) -> Path | None:
@@ -157,7 +151,7 @@ def source_of(module: str) -> Path | None:
 
 def test_a_bundler_finds_every_command_by_its_import_statement() -> None:
     places = [entry.place.partition(":")[0] for entry in command_table.TABLE.values()]
-    found = import_statements(command_table.__name__, for_types=True)
+    found = import_statements(command_table.__name__)
     assert {f"pyesdb.cli.{place}" for place in places} <= found
 
 
@@ -174,7 +168,7 @@ def running(folder: Path, *words: str) -> Generator[subprocess.Popen[str]]:
 def could_import_later(modules: set[str]) -> set[str]:
     """The modules that are missing, although a loaded one outside `cli` imports them somewhere."""
     library = [name for name in modules if source_of(name) and not name.startswith("pyesdb.cli")]
-    named = {each for name in library for each in import_statements(name, for_types=False)}
+    named = {each for name in library for each in import_statements(name)}
     return named - modules - {"pyesdb.platform.win32"}
 
 
@@ -310,5 +304,66 @@ def test_the_engine_is_never_imported_on_an_event_loop(tmp_path: Path) -> None:
         loop_thread = threading.current_thread()
         sys.meta_path.insert(0, Watch())
         asyncio.run(main())
+    """
+    assert run(tmp_path, program) == ""
+
+
+@pytest.mark.parametrize("is_remote", [False, True], ids=["directory", "server"])
+def test_open_async_imports_no_module_of_the_package_on_the_loop(
+    is_remote: bool, tmp_path: Path
+) -> None:
+    program = """
+        import asyncio, sys, threading, pyesdb
+
+        class Watch:
+            def find_spec(self, name, *_):
+                is_slow = name.startswith(("pyesdb", "apsw", "msgspec", "websockets"))
+                if is_slow and threading.current_thread() is threading.main_thread():
+                    print(name)
+
+        async def append():
+            async with pyesdb.open_async(sys.argv[1]) as db:
+                await db.store().append("s", pyesdb.NewEvent("E"))
+
+        async def main():
+            await asyncio.gather(append(), append())
+
+        sys.meta_path.insert(0, Watch())
+        asyncio.run(main())
+    """
+    with pyesdb.open(tmp_path / "served") as db, serving(db, open_to_all=True) as server:
+        target = f"pyesdb://127.0.0.1:{server.port}" if is_remote else "data"
+        assert run(tmp_path, program, target) == ""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
+def test_commits_refusals_and_forks_import_nothing(tmp_path: Path) -> None:
+    """Descriptors may be short then. The names of errors and results need no import either."""
+    program = """
+        import os, sys, pyesdb
+        from contextlib import suppress
+
+        class Watch:
+            def find_spec(self, name, *_):
+                print(name, flush=True)
+
+        with pyesdb.open("data") as db:
+            store = db.store()
+            sys.meta_path.insert(0, Watch())
+            store.append("s", pyesdb.NewEvent("E"), command_id=pyesdb.to_command_id("first"))
+            with suppress(pyesdb.WrongExpectedVersion):
+                store.append("s", pyesdb.NewEvent("E"), expected=7)
+            with suppress(pyesdb.InvalidEvent):
+                store.append("s", pyesdb.NewEvent("E", metadata=b"{"))
+            store.set_stream_metadata("s", max_count=1)
+            if not os.fork():
+                with suppress(pyesdb.Forked):
+                    store.append("s", pyesdb.NewEvent("E"))
+                os._exit(0)
+            os.wait()
+            optional = ("Async", "Consumer", "CurrentState", "Decider", "EventTypes", "Handled")
+            for name in pyesdb.__all__:
+                if not name.startswith((*optional, "__version__")):
+                    getattr(pyesdb, name)
     """
     assert run(tmp_path, program) == ""

@@ -27,6 +27,21 @@ def test_import_pulls_in_no_server_or_command_line_library() -> None:
     assert not any(name.startswith("pyesdb.cli") for name in loaded)
 
 
+def test_import_loads_at_most_40_modules() -> None:
+    code = "import sys; known = len(sys.modules); import pyesdb; print(len(sys.modules) - known)"
+    assert int(run(code)) <= 40
+
+
+def test_threads_can_use_the_names_for_the_first_time_at_once() -> None:
+    code = (
+        "import pyesdb\n"
+        "from concurrent.futures import ThreadPoolExecutor\n"
+        "values = ThreadPoolExecutor(32).map(lambda name: getattr(pyesdb, name), pyesdb.__all__)\n"
+        "print(list(values) == [getattr(pyesdb, name) for name in pyesdb.__all__])"
+    )
+    assert run(code).strip() == "True"
+
+
 def test_import_does_not_load_optional_parts() -> None:
     loaded = set(run("import pyesdb, sys; print(*sys.modules, sep='\\n')").split())
     later = {"types.registry", "deciders.decider", "api.consuming.consumer"}
