@@ -253,11 +253,13 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 # The wheel is installed as on Windows, with pyesdb.exe. Wine's Python needs pipes as its streams,
 # and may be older than the wheel allows (tools/install-windows.sh).
 .venv-windows/.wheel: private SHELL = bash -o pipefail
-.venv-windows/.wheel: .venv-windows/.made tests/support/windows/sitecustomize.py $(shell find src -type f ! -name '*.pyc')
+.venv-windows/.wheel: .venv-windows/.made tests/support/windows/sitecustomize.py tools/strip_lazy_imports.py $(shell find src -type f ! -name '*.pyc')
 	rm -rf .venv-windows/wheel
 	$(BIN)/python $(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir .venv-windows/wheel .
 	cp tests/support/windows/sitecustomize.py .venv-windows/python/Lib/site-packages
-	: | tools/wine-python.sh -m pip install --quiet --no-index --no-deps --force-reinstall --ignore-requires-python .venv-windows/wheel/*.whl 2>&1 | cat
+	: | tools/wine-python.sh -m pip install --quiet --no-index --no-deps --no-compile --force-reinstall --ignore-requires-python .venv-windows/wheel/*.whl 2>&1 | cat
+	test ! -e $(@D)/python/python314.dll \
+		|| $(BIN)/python tools/strip_lazy_imports.py $(@D)/python/Lib/site-packages/pyesdb{,_pytest.py}
 	@touch $@
 
 nats: $(VENV)/.run ## install nats-server into .venv, unless a recent enough release is installed

@@ -13,7 +13,8 @@ command -v wine >/dev/null || tools/install-debian.sh wine wine64
 command -v x86_64-w64-mingw32-ld >/dev/null || tools/install-debian.sh binutils-mingw-w64-x86-64
 rm -rf "$home"
 # This gets 3.15 once conda-forge has it for Windows. Until then the tests run on 3.14, which PyESDB
-# does not support: tests/support/windows/sitecustomize.py adds stand-ins for two new types.
+# does not support: tests/support/windows/sitecustomize.py adds stand-ins for the new types, and
+# tools/strip_lazy_imports.py removes the keyword `lazy` from the installed package.
 micromamba create --quiet --yes --prefix "$home/python" --platform win-64 \
     --override-channels --channel conda-forge "python>=3.14,<3.16" python-gil pip
 version=$(basename "$home"/python/conda-meta/python-3.*.json | cut -d- -f2)

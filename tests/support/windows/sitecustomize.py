@@ -47,4 +47,5 @@ sys.modules["_wmi"] = None
 # Delete this once tools/install-windows.sh gets Python 3.15. PyESDB makes only empty frozendicts.
 if not hasattr(builtins, "frozendict"):
     builtins.frozendict = lambda: types.MappingProxyType({})
+    builtins.sentinel = lambda name: type("sentinel", (), {"__repr__": lambda _: name})()
     types.LazyImportType = type("LazyImportType", (), {})

@@ -1,0 +1,31 @@
+"""strip_lazy_imports.py PATH...: rewrites installed files of PyESDB, so that Python 3.14 runs them.
+
+`make windows` needs this until tools/install-windows.sh gets Python 3.15. Each lazy import becomes
+an eager one that tolerates a missing extra. Line numbers stay the same.
+"""
+
+import ast
+import sys
+from pathlib import Path
+
+_EAGER = 'with __import__("contextlib").suppress(ModuleNotFoundError): '
+
+
+def strip(source: str) -> str:
+    """Return the source without the keyword `lazy`."""
+    lines = source.split("\n")
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import | ast.ImportFrom) and node.is_lazy:
+            lines[node.lineno - 1] = lines[node.lineno - 1].replace("lazy ", _EAGER, 1)
+    return "\n".join(lines)
+
+
+def main() -> None:
+    """Rewrite the named files, and all modules in the named folders."""
+    for path in map(Path, sys.argv[1:]):
+        for file in path.rglob("*.py") if path.is_dir() else [path]:
+            file.write_text(strip(file.read_text("utf-8")), "utf-8")
+
+
+if __name__ == "__main__":
+    main()
