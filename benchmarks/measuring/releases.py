@@ -9,7 +9,7 @@ from benchmarks.measuring.sides import Missing
 
 ROOT = Path(__file__).resolve().parents[2]
 CURRENT = ROOT / "src"
-LATEST = "8a4370e95"
+LATEST = "cfd47bee1"
 """The commit of the latest release."""
 
 

@@ -120,10 +120,9 @@ def test_a_node_that_is_not_a_member_hosts_no_store_and_blocks_erasures(
 
 
 @pytest.mark.long
-def test_a_changed_list_removes_no_node_while_a_member_runs_this_release(
+def test_a_changed_list_removes_no_node_beside_nodes_of_the_latest_release(
     cluster: Cluster, sources: Sources
 ) -> None:
-    """Nodes of 0.6.0 remove a node once all remaining members omit it from `--nodes`."""
     released = ["env", f"PYTHONPATH={sources(LATEST)}"]
     wrappers = {"a": released, "b": released, "c": [], "d": []}
     give_address(cluster, "d")

@@ -119,7 +119,7 @@ def test_empty_directories_with_an_old_settings_file_remove_no_node(
 
 
 def test_a_change_that_the_saved_files_request_is_dropped(make_world: MakeWorld) -> None:
-    """Nodes of 0.6.0 save the change that their `--nodes` requests, until it is recorded."""
+    """Nodes of 0.6.0 saved the change that their `--nodes` requests, until it is recorded."""
     world = make_world("abcd")
     world.stop("abc")
     request = {"add": ["e"], "remove": ["d"], "is_passive": False}

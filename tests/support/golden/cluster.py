@@ -7,6 +7,7 @@
     5        efccb35e (0.3.0)                                 5
     2-to-5   a22f5762, then upgraded by 11d2fca5 (0.4.0)      5, but its idle stores have 2
     6        de45b318 (0.5.0)                                 6
+    7        cfd47bee1 (0.7.0)                                7
 
 Each file has the directories of the nodes a, b and c of the cluster `shop`, with the data of their
 nats-servers. Its `expected.json` has what a client of that commit has read (`describe_store`), the
@@ -17,7 +18,8 @@ replica) and, from version 4, `shared` (in a shared stream). Each also has a sub
 parked event, a stream `person` with the text "person in ID", and a deleted stream with the text
 "forgotten in ID". The store `empty` was never written. If the cluster began at version 3 or later,
 `sleeping`, `frozen` and `empty` are asleep. Node c stopped first, so it must still apply the last
-entries of `awake` and `shared`. No retention, trash or token expires.
+entries of `awake` and `shared`. No retention, trash or token expires. From version 7, the store
+`lasting` has the effects of `make.add_effects`, and the erasure of `files.erase_ada`.
 
 The files lack what names a machine or a process: nats.conf, which each start writes, the output and
 the pid of nats-server, and the lock of the database. They also lack the reserve of disk space. The

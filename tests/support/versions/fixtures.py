@@ -25,8 +25,8 @@ from tests.support.options import absent
 ROOT = Path(__file__).parents[3]
 TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
-LATEST = "8a4370e95"
-"""Version 0.6.0. It writes format 6, and refuses a directory that the current code has written."""
+LATEST = "cfd47bee1"
+"""Version 0.7.0."""
 _UNPACKED = (
     "src", "docs", "examples", "README.md", "pyproject.toml", "tests/__init__.py", "tests/support",
 )  # fmt: skip

@@ -19,7 +19,7 @@ NOW = datetime(2030, 1, 1, tzinfo=UTC)
 def release_projections(db: pyesdb.Database, *names: str) -> None:
     """Let a scavenge pass these projections, until a worker records them again."""
     for name in names:
-        with suppress(pyesdb.NotFound, pyesdb.NewerFormat):  # a server of 0.6.0 records none
+        with suppress(pyesdb.NotFound):
             get_watched_backend(db).administer(RemoveProjection(name, "", (), is_declared=False))
 
 

@@ -3,8 +3,9 @@
 Each file `shipping-RELEASE.tar.xz` has two folders, each with a directory, its bucket, and times.
 In `shipped`, the bucket has a base and an entry, and a third event is still in the journal.
 In `folded`, the release has also shipped that event, two more and a second store, and folded them.
-These commits wrote the files: c22b414e (0.2.0), efccb35e (0.3.0), 11d2fca5 (0.4.0) and de45b318
-(0.5.0). `tests/engine/shipping/test_golden.py` restores a bucket with every kind of entry.
+These commits wrote the files: c22b414e (0.2.0), efccb35e (0.3.0), 11d2fca5 (0.4.0), de45b318
+(0.5.0), 8a4370e95 (0.6.0) and cfd47bee1 (0.7.0). `tests/engine/shipping/test_golden.py` restores a
+bucket with every kind of entry.
 """
 
 import json
@@ -21,7 +22,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.clock import Clock
 from tests.support.golden.look import HERE
-from tests.support.versions.fixtures import LATEST, Raised, Start
+from tests.support.versions.fixtures import LATEST, Start
 
 WORK = Path("/proc/self/cwd")
 """The directories have recorded the URL of their bucket, which must not name a real folder."""
@@ -36,7 +37,7 @@ def folder() -> str:
     return "shipped"
 
 
-@pytest.fixture(params=["0.2.0", "0.3.0", "0.4.0", "0.5.0"])
+@pytest.fixture(params=["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"])
 def shipped_at(
     request: pytest.FixtureRequest,
     folder: str,
@@ -80,7 +81,7 @@ def test_the_backup_continues_over_the_upgrade_without_a_gap(
     assert not operations.verify_restore(URL).errors
 
 
-@pytest.mark.parametrize("shipped_at", ["0.5.0"], indirect=True)
+@pytest.mark.parametrize("shipped_at", ["0.5.0", "0.6.0"], indirect=True)
 def test_a_redaction_after_the_upgrade_refuses_no_time_before_it(
     shipped_at: datetime, clock: Clock
 ) -> None:
@@ -96,7 +97,7 @@ def test_a_redaction_after_the_upgrade_refuses_no_time_before_it(
     assert restore(URL, shipped_at) == ["base", "entry"]
 
 
-@pytest.mark.parametrize("shipped_at", ["0.5.0"], indirect=True)
+@pytest.mark.parametrize("shipped_at", ["0.5.0", "0.6.0"], indirect=True)
 def test_a_restore_to_before_the_upgrade_says_which_redactions_it_repeats(
     shipped_at: datetime, clock: Clock
 ) -> None:
@@ -158,7 +159,7 @@ with open(':memory:') as target:
 """
 
 
-def test_the_current_code_continues_a_bucket_which_the_latest_release_then_refuses(
+def test_the_latest_release_restores_a_bucket_that_the_current_code_has_continued(
     start: Start, data_dir: Path, tmp_path: Path
 ) -> None:
     url = (tmp_path / "bucket").as_uri()
@@ -173,6 +174,6 @@ def test_the_current_code_continues_a_bucket_which_the_latest_release_then_refus
         for step in shipper.ship, shipper.fold:
             step()
             assert restore(url) == texts
-            with pytest.raises(Raised, match="NewerFormat"):
-                released(RESTORE)
+            released(RESTORE)
+            assert released("restored") == texts
     assert not any(window.gaps for window in operations.backup_windows(url))

@@ -42,7 +42,7 @@ class Server:
         self._data, self._sources = data, sources
         self._process: subprocess.Popen[str] | None = None
         (self.port,) = free_ports(1)
-        # the release creates the directory, because it cannot open a newer format
+        # the release creates the directory, because it may not know a newer format
         released(f"from pyesdb.operations import add_token; db = open({str(data)!r})")
         self.token = released("add_token(db, 'root', stores=['*'], may=['admin'])")
         released("db.close()")
@@ -237,22 +237,26 @@ db.create_store('gone'); db.remove_store('gone'); db.erase_from_trash('gone')
 
 
 PURGE = """
-db.create_store('acme').append('s', NewEvent('E'))
-db.copy_store('acme', 'ticket')
+for name in 'acme', 'bern':
+    db.create_store(name).append('s', NewEvent('E'))
+    db.copy_store(name, f'{name}-ticket')
 db.create_store('single')
 db.remove_store('single', purge=True)
-db.remove_store('acme', purge=True)
 """
 
 
 @both_directions
-def test_a_purge_between_releases_keeps_the_copies_as_before(
+def test_a_purge_between_releases_refuses_keeps_or_erases_the_copies(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
     server.start(server_version)
     client = connect(client_version)
     client(PURGE)
-    assert client("list(db.list_stores())") == ["default", "ticket"]
+    with pytest.raises(Raised, match=r"^ConflictError: .*acme-ticket"):
+        client("db.remove_store('acme', purge=True)")
+    client("db.remove_store('acme', purge=True, with_copies=False)")
+    client("db.remove_store('bern', purge=True, with_copies=True)")
+    assert client("list(db.list_stores())") == ["acme-ticket", "default"]
 
 
 @both_directions
@@ -360,36 +364,17 @@ def test_workers_of_both_releases_continue_each_others_work(
         assert [row[0] for row in connection.execute("SELECT * FROM confirmed")] == bookings
 
 
-def test_a_renaming_and_a_removal_work_on_a_released_server(
-    server: Server, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The server lacks the commands, so the events become a loss, and the removal has no mark."""
+def test_a_renaming_and_a_removal_work_on_a_released_server(server: Server) -> None:
     server.start(LATEST)
     with pyesdb.open(server.url(), timeout=60) as db:
         rig = Harness(db, server.url(), Path(), is_async=False)
         new = renaming.skip(rig, "t-1")
         new.run_until_idle()
-        assert [entry.loss for entry in new.behind("mails")] == ["skipped"]
+        assert new.behind("mails") == []
         assert rig.worker().remove_consumer("mails") == ["t-1"]
-        assert (db.store("t-1").subscriptions(), "left no mark" in caplog.text) == ([], True)
-
-
-def test_a_released_server_scavenges_past_a_stopped_projection(
-    server: Server, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    server.start(LATEST)
-    with pyesdb.open(server.url(), timeout=60) as db:
-        rig, store = Harness(db, server.url(), tmp_path, is_async=False), db.create_store("t-1")
-        worker = rig.worker()
-        worker.projection(rig.projection(), into=rig.into)
-        store.append("s", pyesdb.NewEvent("E"))
-        worker.run_until_idle()
-        store.append("s", pyesdb.NewEvent("E"))
-        store.delete_stream("s")
-        assert (rig.count("t-1"), store.scavenge().events) == (1, 2)
-        assert "could not record" not in caplog.text
-        with pytest.raises(pyesdb.NewerFormat):
-            rig.worker().remove_projection("counts")
+        assert db.store("t-1").subscriptions() == []
+        with pytest.raises(pyesdb.SubscriptionAlreadyExists):
+            new.run_until_idle()
 
 
 LATER = datetime(2400, 1, 1, tzinfo=UTC)
@@ -433,15 +418,12 @@ def wait_for(position, count):
 def test_hidden_events_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
-    """A client filters with either server. Only a new server knows when a subscription began."""
     server.start(server_version)
     client = connect(client_version)
     client("store = db.store(); store.append('a', NewEvent('E')); store.append('b', NewEvent('E'))")
     client("store.delete_stream('a'); store.save_subscription('sub', pyesdb.select.everything)")
-    first = "b" if client_version == "today" else "a"
-    assert client("store.read_all().first().stream") == first
-    assert client("next(store.follow()).stream") == first
-    assert client("next(store.consume('sub')).stream") == "a"
+    for reader in "store.read_all()", "store.follow()", "store.consume('sub')":
+        assert client(f"next(iter({reader})).stream") == "b"
 
 
 @both_directions

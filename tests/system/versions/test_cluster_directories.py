@@ -150,12 +150,12 @@ def consume_through_every_node(cluster: Mixed) -> None:
             assert store.subscription_info("sub").lag == 0
 
 
-def decide_through_every_node(cluster: Mixed, store_id: str, *, is_upgraded: bool) -> None:
-    """The calls that machine version 7 treats differently work before the upgrade, too."""
+def decide_through_every_node(cluster: Mixed, store_id: str) -> None:
+    """A decision meets a deletion, and an effect is repeated."""
     for name in cluster.members:
         with pyesdb.open(cluster.url(name), timeout=60) as db:
             store = db.store(store_id)
-            assert is_deletion_a_conflict(store, f"deleted-{name}") is is_upgraded
+            assert is_deletion_a_conflict(store, f"deleted-{name}")
             for is_repeated in False, True:
                 effect_id = pyesdb.to_command_id(name)
                 result = store.append("paid", NewEvent("Paid"), command_id=effect_id)
@@ -180,14 +180,14 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed) -> None:
         for number, (version, name) in enumerate(steps):
             cluster.run(version, name)
             cluster.write(f"step-{number}")
-            decide_through_every_node(cluster, f"step-{number}-a", is_upgraded=False)
+            decide_through_every_node(cluster, f"step-{number}-a")
             wait_for_appends(writer)
         assert cluster.machine() == before
         cluster.wait_for("upgrade")
         assert cluster.machine() == MACHINE_VERSION
         cluster.write("upgraded")
         for store_id in "released-a", "upgraded-a":
-            decide_through_every_node(cluster, store_id, is_upgraded=True)
+            decide_through_every_node(cluster, store_id)
         wait_for_appends(writer)
     finally:
         writer.stop()
@@ -228,37 +228,34 @@ def test_copies_and_set_backs_work_during_a_rolling_upgrade(
             old.copy_store("shop", "live", frozen=False).append("s", NewEvent("E"))
         db.save_template("plan", max_age=3600, max_count=1)
         released(f"db.restore_backup({backup!r}, replace=True).append('s', NewEvent('E'))")
+        released("db.close()")
         store = db.store("shop")
         assert (store.info().template, len(store.read("s").to_list())) == ("plan", 2)
         store.redact(1, data={"name": ""}, reason="asked")
         store.scavenge()
-        with pytest.raises(pyesdb.ConflictError, match="undo_erasures"):
-            db.restore_backup(backup, as_="before")
+        repeated = db.restore_backup(backup, as_="repeated")
+        assert [event.json() for event in repeated.read("s")] == [{"name": ""}]
         before = db.restore_backup(backup, as_="before", undo_erasures=True)
         assert [event.json() for event in before.read("s")] == [{"name": "Ada"}]
     cluster.wait_for("verify")
 
 
 @pytest.mark.long
-def test_erasures_keep_their_old_rules_until_the_upgrade(cluster: Mixed, start: Start) -> None:
-    cluster.run("today", "abc")
-    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+def test_erasures_work_during_a_rolling_upgrade(cluster: Mixed, start: Start) -> None:
+    cluster.run("today", "a")
+    with pyesdb.open(cluster.url("b"), timeout=60) as db:
         store = db.create_store("shop", allow_redaction=True)
-        for name in "ada", "bob", "eve":
-            store.append(name, NewEvent("Registered", {"name": name}))
+        for name in "ada", "bob", "eve", "joe":
+            store.append(name, NewEvent("Registered", {"mail": f"{name}@example.org"}))
         process = start(LATEST)
         process(f"db = open({cluster.url('a')!r}, timeout=60); store = db.store('shop')")
-        assert process("store.redact(1, data={'name': '', 'nick': ''}, reason='7').events") == 1
-        process("store.tombstone_stream('bob'); store.scavenge(rewrite=True); db.close()")
-        assert [event.json()["name"] for event in store.read_all(hidden=True)] == ["", "eve"]
-        with pytest.raises(pyesdb.PyesdbError, match="cluster upgrade"):
-            store.erase_person("eve", streams=["eve"], reason="7")
-        assert store.exists("eve")
-
-        cluster.wait_for("upgrade")
+        assert process("store.redact(1, data={'mail': ''}, reason='7').events") == 1
+        assert process("store.erase_person('bob', streams=['bob'], reason='7').removed") == 1
+        process("db.close()")
         assert store.erase_person("eve", streams=["eve"], reason="7").removed == 1
-        with pytest.raises(pyesdb.RequestError, match="missing_ok"):
-            store.redact(1, data={"nick": ""}, reason="7")
+        mails = [event.json()["mail"] for event in store.read_all(hidden=True)]
+        assert mails == ["", "joe@example.org"]
+    cluster.wait_for("verify")
 
 
 @pytest.mark.long

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.versions.fixtures import LATEST, Process, Raised, Start
-from tests.system.versions.test_client_and_server import Server, connect, server
+from tests.system.versions.test_client_and_server import Server, both_directions, connect, server
 
 __all__ = ["connect", "server"]
 pytestmark = pytest.mark.slow
@@ -29,7 +29,7 @@ def test_a_client_of_the_release_decides_beside_todays(
     for client in clients:
         client(COUNTER.replace("version=1", "version=1, complete=False"))
     assert [clients[number % 2]("book('s', 3)") for number in range(8)] == [*range(3, 25, 3)]
-    for client in clients:  # today's snapshot of this stream has a first version
+    for client in clients:  # the snapshot of this stream gets a first version
         client("db.store().append('cut', [pyesdb.NewEvent('E') for _ in range(9)]) and None")
     clients[1]("db.store().truncate_stream('cut', before_version=8) and None")
     assert [clients[1]("book('cut')"), clients[0]("book('cut')")] == [11, 12]
@@ -48,8 +48,30 @@ def test_a_snapshot_of_the_release_still_covers_truncated_events(
 
     new(unversioned)
     new(f"db = open({str(tmp_path / 'data')!r})")
-    with pytest.raises(Raised, match=r"IncompleteState.*pass version=1"):
+    with pytest.raises(Raised, match=r"IncompleteState.*pass version=1"):  # code without a module
         new("book('s')")
     new(COUNTER)
     assert [new("book('s', 5)"), new("book('s')")] == [12, 13]
     new("db.close()")
+
+
+DELETE_WHILE_DECIDING = """
+states = []
+
+def decide(count):
+    states.append(count)
+    if len(states) == 1:
+        db.store().delete_stream('s')
+    return pyesdb.NewEvent("E")
+"""
+
+
+@both_directions
+def test_a_deletion_conflicts_with_a_decision_between_releases(
+    server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
+) -> None:
+    server.start(server_version)
+    client = connect(client_version)
+    client(COUNTER + DELETE_WHILE_DECIDING)
+    assert client("book('s', 2)") == 2
+    assert client("db.store().handle(counter, 's', decide).state, states") == (1, [2, 0])

@@ -24,6 +24,7 @@ from tests.support.docs import examples
 from tests.support.docs.examples import NEEDS, run
 from tests.support.programs import library
 from tests.support.projections.fixtures import postgres
+from tests.support.redis_server import started_redis
 from tests.support.versions.fixtures import LATEST, ROOT, TODAY, Sources
 from tests.system.docs.test_outbox import broker
 from tests.system.docs.test_tutorial import Reader
@@ -45,29 +46,14 @@ class Break(NamedTuple):
     """That step for this program: a file of the release, a text in it, and its replacement."""
 
 
-BREAKS: list[Break] = [
-    Break(
-        "docs/howto/erasure.md",
-        "has no attribute 'kept_by_trash'",
-        "Remove each use of `kept_by_trash`",
-        [("docs/howto/erasure.md", " and not result.kept_by_trash", "")],
-    ),
-]
+BREAKS: list[Break] = []
 
 Program = Callable[[Path, pytest.FixtureRequest], None]
 """Runs in an empty folder, with a copy of the release's files. It fails with an AssertionError."""
 
 CHECKS = "tests/support/docs/programs"
-PRIVATE_CHECK = re.compile(
-    r"^(from \S+ import Origin|test_a_request_that_waits_during_a_set_back\w+\(\))$", re.MULTILINE
-)
-"""This check of the FastAPI example patches a private class, which may change."""
 COMMAND_OUTPUT = re.compile(r"(^```sh\npyesdb [^`]*```\n\n```text\n)[^`]*", re.MULTILINE)
 """Only the fields under `--json` are promised, and not the text that a command prints."""
-
-
-OLD_MAIL_SETTINGS = "default:The EMAIL_"
-"""Django has deprecated these settings of the release's examples since."""
 
 
 def run_code(code: str, *arguments: str, **variables: str) -> str:
@@ -90,8 +76,8 @@ def run_page(page: str, release: Path, _: pytest.FixtureRequest) -> None:
         return
     Path("shop.py").write_text(code, "utf-8")
     shutil.copy(check.with_name("waiting.py"), ".")
-    Path(check.name).write_text(PRIVATE_CHECK.sub("", check.read_text("utf-8")), "utf-8")
-    run(Path(check.name).absolute(), allowed=OLD_MAIL_SETTINGS, SHOPS=str(shops))
+    shutil.copy(check, ".")
+    run(Path(check.name).absolute(), SHOPS=str(shops))
 
 
 def follow_tutorial(page: str, release: Path, request: pytest.FixtureRequest) -> None:
@@ -103,6 +89,11 @@ def follow_tutorial(page: str, release: Path, request: pytest.FixtureRequest) ->
         reader = Reader(cleanup)
         reader.follow(release / page)
         reader.stop_all()
+
+
+def run_caches(release: Path, _: pytest.FixtureRequest) -> None:
+    with started_redis(Path.cwd()) as url:
+        run_code(examples.program(release / "docs/howto/caches.md"), REDIS_URL=url)
 
 
 def run_outbox(release: Path, request: pytest.FixtureRequest) -> None:
@@ -133,7 +124,7 @@ def run_booking(release: Path, _: pytest.FixtureRequest) -> None:
 def run_django_shop(release: Path, _: pytest.FixtureRequest) -> None:
     library("django")
     manage = release / "examples/django_shop/manage.py"
-    assert "Ran 6 tests" in run(manage, "test", allowed=OLD_MAIL_SETTINGS)
+    assert "Ran 6 tests" in run(manage, "test")
 
 
 def run_shops(release: Path, request: pytest.FixtureRequest) -> None:
@@ -158,6 +149,7 @@ FRAMEWORK_PAGES = [f"docs/howto/{name}.md" for name in ("celery", "django", "fas
 PROGRAMS: dict[str, Program] = {
     **{page: partial(run_page, page) for page in list_pages() + FRAMEWORK_PAGES},
     **{page: partial(follow_tutorial, page) for page in ("docs/tutorial.md", "docs/tutorial-2.md")},
+    "docs/howto/caches.md": run_caches,
     "outbox.py": run_outbox,
     "examples/booking": run_booking,
     "examples/django_shop": run_django_shop,
@@ -169,7 +161,7 @@ def to_parameter(name: str) -> Any:
     stem = Path(name).stem
     if stem == "encryption":
         return pytest.param(name, marks=pytest.mark.encryption)
-    if stem in NEEDS or stem in ("tutorial", "outbox", "shops"):  # these start servers
+    if stem in NEEDS or stem in ("tutorial", "caches", "outbox", "shops"):  # these start servers
         return name
     return pytest.param(name, marks=pytest.mark.smoke)
 

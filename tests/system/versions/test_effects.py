@@ -45,7 +45,7 @@ def test_both_releases_derive_the_same_ids_during_a_deploy(
 def test_an_append_that_the_server_has_marked_is_repeated_after_a_reconnect(
     server: Server, connect: Callable[[str], Process]
 ) -> None:
-    """A client of 0.6.0 names the id that it has sent, to check that the history is the same."""
+    """A client names the id that it has sent, to check that the history is the same."""
     server.start("today")
     released, today = connect(LATEST), connect("today")
     append = "store.append('s', NewEvent('E'), command_id=pyesdb.to_command_id('a')).duplicate"

@@ -28,6 +28,7 @@ from tests.support.cluster.fixtures import program
 from tests.support.cluster.ports import free_ports
 from tests.support.cluster.serving import Node, stop_together
 from tests.support.cluster.writer import Writer
+from tests.support.contract.deleting import is_deletion_a_conflict
 from tests.support.golden.cluster import describe_store, unpack_cluster
 from tests.support.golden.look import HERE, tokens
 from tests.support.versions.fixtures import LATEST, Sources
@@ -112,7 +113,7 @@ def drop_cursors(content: dict[str, Any]) -> dict[str, Any]:
     return {**content, "streams": streams, "events": events}
 
 
-@pytest.mark.parametrize("golden", ["4", *long("2", "3", "5", "2-to-5", "6")])
+@pytest.mark.parametrize("golden", ["4", *long("2", "3", "5", "2-to-5", "6", "7")])
 def test_a_released_cluster_opens_whole_and_accepts_writes(
     cluster: Mixed, expected: Expected
 ) -> None:
@@ -274,13 +275,15 @@ def test_an_old_cluster_that_has_lost_its_logs_is_recovered(
     check_writes(cluster, ["sleeping", "awake"])
 
 
-@pytest.mark.parametrize("golden", long("2", "4"))
+@pytest.mark.parametrize("golden", long("2", "6"))
 def test_an_old_cluster_that_runs_the_latest_release_is_upgraded_node_by_node(
     cluster: Mixed, expected: Expected
 ) -> None:
     """Its operator never ran `cluster upgrade`. The first new node raises the version."""
     cluster.run(LATEST, "abc")
-    assert cluster.machine() == expected["machine"]
+    assert cluster.machine() == 6  # the release's own minimum
+    with connect(cluster, "a") as db:  # today's client decides under the rules of that version
+        assert not is_deletion_a_conflict(db.create_store("decided"), "s")
     writer = Writer(cluster.address("abc"))
     try:
         wait_for_appends(writer)
@@ -309,7 +312,7 @@ main(sys.argv[sys.argv.index("serve"):])
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("number", "is_large"),
-    [(1, False), (1, True), (2, False), (2, True), (3, False), (4, True), (5, False), (6, False)],
+    [(1, True), (2, True), (4, True), *((number, False) for number in (1, 2, 3, 5, 6, 7))],
 )
 def test_a_cluster_takes_over_the_directory_of_each_format(
     cluster: Mixed, number: int, is_large: bool

@@ -13,13 +13,7 @@ pytestmark = pytest.mark.slow
 
 DOCUMENT = "docs/reference/openapi.json"
 """It is generated from the routes, and another test checks that it is current."""
-CHANGED_FIELDS = {
-    "PUT /stores/{store}/backup request.query frozen: default has changed": "Pass `frozen=False`",
-    "kept_by_trash: is optional now": "Remove each use of `kept_by_trash`",
-    "/events request.query hidden: default has changed": "Pass `hidden=True` to a `read_all`",
-    "/read request.query hidden: default has changed": "Pass `hidden=True` to a `read_all`",
-    "/follow request.query hidden: default has changed": "Pass `hidden=True` to `follow`",
-}
+CHANGED_FIELDS: dict[str, str] = {}
 """The end of each intended break, and its upgrade step in CHANGELOG.md. A release empties it."""
 LIST_TOOLS = """
 import asyncio

@@ -28,25 +28,15 @@ _VARYING = re.compile(
 _MEASURED = re.compile(
     r'"(pid|calls|trash_until|lag_s|file_bytes|figures|machine|created)":([\d.e-]+|null|\{.*?\})'
 )
+_BACKUP_TIME = re.compile(r'(?<="time":)\d+')
 _HEADERS = "content-type", "etag", "cache-control", "allow", "www-authenticate"
-_REWORDED = {".recover_stream again.body.detail"}
+_REWORDED: set[str] = set()
 """The messages for people whose wording has changed since the release."""
-_FROZEN_COPIES = {
-    *(
-        f"{answer}.{field}"
-        for answer in (".sh[13]", ".restore_backup.body", ".copy_store.body")
-        for field in ("status", "warnings")
-    ),
-    ".list_stores.body.stores[2].status",
-    ".list_stores.body.stores[4].status",
-    ".recover_store.body.status",  # it recovers the copy
-    *(f".read_audit.body.events[{index}].data.begins[2]" for index in (5, 11, 13)),
-}
-"""An intended break: the copy of a store with subscriptions starts frozen, and has no warning."""
 
 
 def masked(text: str) -> str:
     """Replace what differs between two runs of the same server, and the versions."""
+    text = _BACKUP_TIME.sub("0", text)
     return _MEASURED.sub(r'"\1":0', _VARYING.sub("*", text))
 
 
@@ -59,7 +49,7 @@ def differences(old: Any, new: Any, path: str = "") -> Iterator[str]:
     elif kinds == (list, list) and len(old) == len(new):
         for index, item in enumerate(old):
             yield from differences(item, new[index], f"{path}[{index}]")
-    elif old != new and path not in _REWORDED | _FROZEN_COPIES:
+    elif old != new and path not in _REWORDED:
         yield f"{path}: {old!r} is now {new!r}"
 
 

@@ -32,6 +32,7 @@ if {way!r} == "owns":
     totals.owns("totals", store="shop", generated=["builder"])
 else:
     totals.reset(lambda tx, shop: tx.execute("DELETE FROM totals WHERE shop = {mark}", (shop,)))
+    totals.also_writes("totals")
 
 @totals.on("Counted")
 def count(tx, event):

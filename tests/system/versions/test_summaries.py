@@ -41,6 +41,7 @@ def test_a_released_worker_continues_a_checkpoint_with_an_examined_head(
             assert released("positions, worker.behind('one')") == ([position], [])
             worker = rig.worker()
             worker.projection(projection, into=target)
+            worker.run_until_idle()  # it accepts the rows, whose handler has had another digest
             status = run_until_quiet(rig, worker)
             assert (positions, status.failures, status.losses) == ([], (), ())
             with closing(sqlite3.connect(target)) as model:

@@ -1,4 +1,4 @@
-"""A projection that the upgrade breaks keeps its rows, and gets an error that names its step."""
+"""Today's code keeps the rows that a release has projected with a `reset` hook."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -26,6 +26,7 @@ from pyesdb.worker import Worker
 totals = Projection("totals", version={version})
 totals.on("Counted")(lambda tx, event: tx.execute({count!r}))
 totals.reset(lambda tx, shop: tx.execute({clear!r}.format(shop)))
+totals.also_writes("totals")
 worker = Worker({url!r}, prefix="s")
 worker.projection(totals, into={target!r})
 worker.run_until_idle()
@@ -36,7 +37,7 @@ RunOld = Callable[[int], None]
 
 @pytest.fixture
 def run_old(kit: Kit, start: Start) -> Iterator[RunOld]:  # noqa: F811
-    """Project one more event with the latest release. It has a hook, and declares no table."""
+    """Project one more event with the latest release. It has a hook, and owns no table."""
 
     def run(version: int) -> None:
         kit.store.append("a", NewEvent("Counted"))
@@ -77,7 +78,9 @@ def test_an_undeclared_table_needs_owns_and_no_rebuild(kit: Kit, run_old: RunOld
 @on("sqlite", "psycopg")
 def test_a_raised_version_keeps_the_totals_of_scavenged_events(kit: Kit, run_old: RunOld) -> None:  # noqa: F811
     run_old(0)
-    run_old(1)
+    run_old(0)
+    # 0.6.0 raised a version without a rebuild, and recorded no digest.
+    kit.change("UPDATE pyesdb_checkpoint SET version = 1, losses = NULL")
     kit.store.delete_stream("a")
     kit.store.scavenge()
     totals = declare(owns=True, version=1)
@@ -89,7 +92,7 @@ def test_a_raised_version_keeps_the_totals_of_scavenged_events(kit: Kit, run_old
 
 
 @on("sqlite")
-def test_the_release_keeps_the_mark_of_a_failed_rebuild(kit: Kit, run_old: RunOld) -> None:  # noqa: F811
+def test_the_release_repeats_a_failed_rebuild(kit: Kit, run_old: RunOld) -> None:  # noqa: F811
     run_old(0)
     totals = declare(owns=False)
     totals.also_writes("totals")
@@ -97,7 +100,7 @@ def test_the_release_keeps_the_mark_of_a_failed_rebuild(kit: Kit, run_old: RunOl
     kit.store.append("a", NewEvent("Broken"))
     with pytest.raises(HandlerFailed):
         kit.rebuild(totals)
-    run_old(0)
     assert kit.status(declare(owns=True)).loss == "outdated"
-    kit.change("UPDATE totals SET n = 100")
-    assert (work(kit, declare(owns=True)), read_total(kit)) == ([], 2)
+    kit.change("INSERT INTO totals VALUES ('s', 100) ON CONFLICT (shop) DO UPDATE SET n = 100")
+    run_old(0)
+    assert (kit.status(declare(owns=True)).loss, read_total(kit)) == (None, 2)
