@@ -248,8 +248,6 @@ def test_an_upcast_event_may_keep_its_old_field() -> None:
 
 def test_ignore_and_untyped_survive_pickling() -> None:
     types = EventTypes()
-    types.add(Plain, name="Ordered")
-    assert len(types.__reduce__()[1]) == 3  # as many as a process of 0.6.0 accepts
     types.add(Plain, name="Ordered", ignore=["discount"])
     types.untyped("Noted")
     decider = pyesdb.Decider(initial=list[object], evolve=lambda seen, event: [*seen, event])

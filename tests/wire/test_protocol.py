@@ -72,8 +72,10 @@ def value_of(message: list[Any]) -> Any:
     value = decode(message[2]) if message[2] else None
     match value:
         case {"bytes": int(freed), "held_by": _}:  # of a scavenge; it depends on the file's format
-            # earlier clients read a missing `kept_by_trash` as false
+            # the recorded answer has `kept_by_trash`, which no supported client reads
             return {"kept_by_trash": False} | value | {"bytes": freed > 0}
+        case [events, {"defers": _} as poll]:  # no supported client reads this field either
+            return [events, {name: poll[name] for name in poll if name != "defers"}]
         case _:
             return value
 
@@ -150,26 +152,21 @@ def recorded_server(recorded: Recorded) -> Iterator[str]:
         thread.join()
 
 
-def test_a_recorded_server_is_understood_as_before(recorded: Recorded) -> None:
-    with recorded_server(recorded) as url, pyesdb.open(url) as db:
-        assert conversation(db) == recorded.said
-
-
 def announce_version(recorded: Recorded, version: str) -> None:
     [welcome] = decode(recorded.down[0])
     welcome[2] = version
     recorded.down[0] = encode([welcome])
 
 
-@pytest.mark.parametrize("version", ["0.1.0", "0.5.0", "0.5.12"])
+@pytest.mark.parametrize("version", ["0.1.0", "0.6.0", "0.6.12"])
 def test_an_unsupported_server_is_refused(recorded: Recorded, version: str) -> None:
     announce_version(recorded, version)
     with recorded_server(recorded) as url, pytest.raises(pyesdb.NewerFormat, match=version):
         pyesdb.open(url).close()
 
 
-@pytest.mark.parametrize("version", ["0.10.0", "0.50.0", "1.0.0", "unknown"])
-def test_a_later_or_unknown_version_is_accepted(recorded: Recorded, version: str) -> None:
+@pytest.mark.parametrize("version", ["0.7.0", "0.10.0", "0.60.0", "1.0.0", "unknown"])
+def test_a_recorded_server_is_understood_as_before(recorded: Recorded, version: str) -> None:
     announce_version(recorded, version)
     with recorded_server(recorded) as url, pyesdb.open(url) as db:
         assert conversation(db) == recorded.said

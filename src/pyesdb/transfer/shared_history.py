@@ -81,8 +81,7 @@ class SharedHistory:
             return None, 0
         if info.state != "active":
             return info.state, info.version + 1
-        begins_at = self._target._ask(LoadStream(stream)).begins_at
-        return info.state, info.first_version if begins_at is None else begins_at
+        return info.state, self._target._ask(LoadStream(stream)).begins_at
 
     def _to_lost_error(self, event: SourceEvent, *, may_be_erased: bool) -> SourceConflict:
         choice = "add --source NAME (source_id)"

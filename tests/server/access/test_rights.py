@@ -64,7 +64,7 @@ ON_ITS_STORE = {
         "ExpireFromTrash",
         "ListBackupWindows", "RestoreToTime", "RestoreToTimeFrozen", "PlanRestoreToTime",
         "CopyStoreFrozen",
-        "EraseBackups", "FinishBackupErasure", "ExplainTrashedCopies", "ExplainOtherCopies",
+        "EraseBackups", "FinishBackupErasure", "ExplainOtherCopies",
     },
 }  # fmt: skip
 """The requests and jobs that each right adds. They are written here a second time on purpose."""

@@ -1,7 +1,7 @@
 """A conversation of a client and its server, recorded for each version of the protocol.
 
 python -m tests.support.server.recorded records the present version. A recording stands for the
-clients and servers that are installed, so only the oldest supported release may write it.
+clients and servers that are installed, so only a release may write it. 0.6.0 has written `1.json`.
 """
 
 import base64

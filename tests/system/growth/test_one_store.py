@@ -210,7 +210,6 @@ QUERIES = [
     query(q.LoadStream("ledger", "state", "st"), "with a snapshot"),
     query(q.LoadStream("order-0050", "other", "st"), "without a snapshot"),
     query(q.Statistics()),
-    query(q.HasExpiredEvents(1e9)),
     query(q.LastChange(), grows="only a clean-up asks, and only if the last event was removed"),
     query(q.Subscriptions()),
     query(q.SubscriptionNamed("due")),

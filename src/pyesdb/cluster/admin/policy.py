@@ -21,7 +21,7 @@ def to_policy(settings: LoadedConfig, backup_to: str | None) -> dict[str, str]:
     table, every_s = settings.encryption, settings.get("scavenge_every")
     policy = {ENCRYPTION: OFF}
     if table is not None:
-        # Nodes of 0.6.0 compare this text too, so the default has an entry of its own.
+        # Nodes of 0.7.0 compare this text too, so the default has an entry of its own.
         policy[ENCRYPTION] = "required" if table.get("required") else "optional"
         policy["new stores without a key"] = "refused" if table.get("required", True) else "allowed"
     return policy | {

@@ -195,7 +195,7 @@ class StreamPage(msgspec.Struct, frozen=True, omit_defaults=True):
     streams: list[StreamRow]
     next: str | None
     with_custom: frozenset[str] = frozenset()
-    """The streams that have custom metadata. A server of 0.6.0 names none."""
+    """The streams that have custom metadata."""
 
 
 class StreamRows(Query[StreamPage], frozen=True):
