@@ -3,8 +3,9 @@
     python -m benchmarks.closed_replicas --tenants 600 --descriptors 1200
 
 Three nodes and a worker run on this machine. The callers make two passes, with one command for each
-tenant in turn, and then choose random tenants. CPU times are those of the nodes and their log
-servers. Compare runs with different `--descriptors`, or with different `--source`.
+tenant in turn, and then choose random tenants. Last, one caller reads each tenant in turn. CPU
+times are those of the nodes and their log servers. Compare runs with different `--descriptors`, or
+with different `--source`.
 """
 
 import argparse
@@ -15,6 +16,7 @@ from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+import pyesdb
 from benchmarks.contestants.nodes import nodes, report
 from benchmarks.measuring.releases import CURRENT
 from benchmarks.rows.tenants.tenants import limit_of_descriptors
@@ -57,6 +59,21 @@ def measure(application: Application, tenants: int, seconds: float) -> None:
         cpu_ms = costs.cpu_us[SERVER] / 1000
         report(f"random tenants: {costs.rate:.1f} events/s, {cpu_ms:.1f} ms an event")
     application.verify()
+    report(f"default reads in turn: {1000 * measure_reads(application):.1f} ms a read")
+
+
+def measure_reads(application: Application) -> float:
+    """Return the CPU seconds of a default read. The first pass only looks the stores up."""
+    with pyesdb.open(application.url, timeout=600) as db:
+        stores = [db.store(store_id) for store_id in db.list_stores()]
+        for store in stores:
+            store.read_all().first()
+        application.settle()
+        before = application.cpu_s()
+        for store in stores:
+            store.read_all().first()
+        application.settle()
+        return sum(application.cpu_s(before)[SERVER].values()) / len(stores)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
