@@ -27,9 +27,10 @@ WAITING: dict[str, Call] = {
     "look-up": lambda db, _, number: db.store(f"unknown-{number}").append("s", NewEvent("E")),
     "append to a removed store": lambda _, store, __: store.append("s", NewEvent("E")),
     "read of a removed store": lambda _, store, __: store.read("s").to_list(),
-    "tombstone in a sleeping store": lambda _, store, __: store.tombstone_stream(
-        "s", missing_ok=True
+    "metadata in a sleeping store": lambda _, store, __: store.set_stream_metadata(
+        "s", max_count=9, missing_ok=True
     ),
+    "tombstone in an awake store": lambda _, store, __: store.tombstone_stream("s"),
 }
 
 
@@ -51,6 +52,8 @@ def test_a_healthy_store_is_found_written_and_read_meanwhile(
             handles = [db.store(store_id) for store_id in others]
             for handle in handles:
                 await handle.version("s")
+                if "awake" in kind:
+                    await handle.append("s", NewEvent("E"))
                 if "removed" in kind:
                     local.remove_store(handle.id)
             with monkeypatch.context() as patch:

@@ -19,6 +19,7 @@ import pyesdb
 from pyesdb import NewEvent, operations, transfer
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.log.part_log import PartLog
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.calls.queries import LastVersion
@@ -28,6 +29,7 @@ from pyesdb.wire.messages import LATEST
 from tests.support.cluster.copies import last_entry
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import Served
+from tests.support.cluster.tenants import share
 from tests.support.kurrent.fake import FakeKurrent
 from tests.support.programs import library
 from tests.support.server import tools
@@ -79,7 +81,9 @@ WITHOUT_BARRIER: dict[str, Call] = {
 
 
 @pytest.fixture
-def served(nodes: Nodes) -> Iterator[Served]:
+def served(nodes: Nodes, request: pytest.FixtureRequest) -> Iterator[Served]:
+    if getattr(request, "param", "own") == "shared":
+        share(nodes)
     with ExitStack() as stack:
         served = Served(nodes, stack)
         with pyesdb.open(served.url(0), timeout=60) as db:
@@ -200,20 +204,23 @@ def test_eventsourcing_takes_one_barrier_for_a_range_of_events(
 @contextmanager
 def isolated(nodes: Nodes) -> Generator[None]:
     """The first node applies no entries during the block."""
-    connection, deliver = nodes.replications[0]._connection, StreamLog._run_delivery
+    connection = nodes.replications[0]._connection
     held: list[Callable[[], None]] = []
     mutex, has_ended = threading.Lock(), threading.Event()
 
-    def hold(self: StreamLog, *args: Any) -> None:
+    def hold(deliver: Any, log: Any, *args: Any) -> None:
+        link = log._logs.carrier if isinstance(log, PartLog) else log
         with mutex:  # a delivery that was queued during the block may begin after it
-            if self._connection is connection and not has_ended.is_set():
-                held.append(lambda: deliver(self, *args))
+            if link._connection is connection and not has_ended.is_set():
+                held.append(lambda: deliver(log, *args))
                 return
-        deliver(self, *args)
+        deliver(log, *args)
 
+    own, shared = StreamLog._run_delivery, PartLog.run
     try:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(StreamLog, "_run_delivery", hold)
+            patch.setattr(StreamLog, "_run_delivery", lambda *args: hold(own, *args))
+            patch.setattr(PartLog, "run", lambda log: hold(shared, log))
             yield
     finally:
         with mutex:
@@ -259,6 +266,7 @@ def count_waiting(queue: Any) -> int:
     return sum(call.callers for call in list_waiting(queue))
 
 
+@pytest.mark.parametrize("served", ["own", "shared"], indirect=True)
 @pytest.mark.parametrize(("is_written", "versions"), [(False, [0]), (True, [0, 1])])
 def test_an_answer_that_was_read_during_its_barrier_counts_only_without_a_write(
     served: Served, monkeypatch: pytest.MonkeyPatch, is_written: bool, versions: list[int]

@@ -181,6 +181,7 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed) -> None:
             cluster.run(version, name)
             cluster.write(f"step-{number}")
             decide_through_every_node(cluster, f"step-{number}-a")
+            read_through_every_node(cluster, f"step-{number}-a")
             wait_for_appends(writer)
         assert cluster.machine() == before
         cluster.wait_for("upgrade")
