@@ -154,7 +154,7 @@ class LossScenario:
         db, expected = self._server.db, self._expected
         for name in PROJECTIONS:
             entries = [entry for entry in named.values() if entry.name == name]
-            store_ids = [entry.store_id for entry in entries]
+            store_ids = sorted(entry.store_id for entry in entries)
             if not entries:
                 continue
             can_accept = all(expected.builds[name, id_].lost is not None for id_ in store_ids)
