@@ -53,7 +53,7 @@ CHECKED   = -m pytest -q $(PARALLEL) --durations=10 $(addprefix --require=,nats 
 pytest_in = $(call once_in,$1) $1/bin/python $(CHECKED) $(if $(STAMPED),-p tests.support.passed --except-passed)
 PYTEST    = $(call pytest_in,$(VENV)) --require=libraries --require=web --require=redis
 USUAL     = --target=sync --target=async --target=remote
-KINDS     = $(addprefix --kind=,created recovered restored copied idle replicated)
+KINDS     = $(addprefix --kind=,created recovered restored copied idle replicated restarted)
 
 UP_TO_SMOKE = (smoke or not slow) and not long and not stress
 UP_TO_SLOW  = not long and not stress

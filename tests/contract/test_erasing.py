@@ -200,7 +200,8 @@ def test_a_copy_of_the_past_does_not_rely_on_a_later_rewrite_of_its_source(
 
 def test_files_shrink_by_the_reported_number_of_bytes(shop: Any, data_dir: Path) -> None:
     def size() -> int:
-        return sum(p.stat().st_size for p in (data_dir / "stores" / "shop").glob("store.db*[bl]"))
+        files = [data_dir / "stores" / "shop" / name for name in ("store.db", "store.db-wal")]
+        return sum(file.stat().st_size for file in files if file.exists())
 
     assert shop.scavenge().events == 0  # the restart before the first scavenge changes the sizes
     for _ in range(10):

@@ -114,6 +114,7 @@ def test_a_template_change_reaches_closed_stores_at_their_next_command(
             break
         time.sleep(0.005)
     assert len(opened) == 0
+    db.save_template("other")  # after a restart, the catalog opens its file for its first write
     calls: list[Path] = []
     for name in ("open_writer", "open_reader"):
         real = getattr(files, name)

@@ -88,7 +88,8 @@ class Restarts:
     """Restarts a database before the first call of each of some methods; None: of every method.
 
     A restart would end what is in progress. So there is none inside a call, while the test holds
-    an iterator, after a call on another thread, or after the test has reached a private attribute.
+    an iterator, or after a read of several pages, a call on another thread or the use of a private
+    attribute.
     """
 
     def __init__(self, action: Callable[[], None], methods: Collection[str] | None) -> None:
@@ -122,6 +123,8 @@ class Restarts:
             return Restarting(result, self)
         if isinstance(result, Iterator):
             self._iterators.add(result)
+        if isinstance(result, pyesdb.Events) and not result._read.is_done:
+            self.stop()  # `iter(result)` outlives the result, and takes no weak reference
         return result
 
     def _is_due(self, name: str) -> bool:
