@@ -259,7 +259,7 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 	cp tests/support/windows/sitecustomize.py .venv-windows/python/Lib/site-packages
 	: | tools/wine-python.sh -m pip install --quiet --no-index --no-deps --no-compile --force-reinstall --ignore-requires-python .venv-windows/wheel/*.whl 2>&1 | cat
 	test ! -e $(@D)/python/python314.dll \
-		|| $(BIN)/python tools/strip_lazy_imports.py $(@D)/python/Lib/site-packages/pyesdb{,_pytest.py}
+		|| $(BIN)/python tools/strip_lazy_imports.py $(@D)/python/Lib/site-packages/pyesdb
 	@touch $@
 
 nats: $(VENV)/.run ## install nats-server into .venv, unless a recent enough release is installed

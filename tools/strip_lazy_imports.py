@@ -1,4 +1,4 @@
-"""strip_lazy_imports.py PATH...: rewrites installed files of PyESDB, so that Python 3.14 runs them.
+"""strip_lazy_imports.py FOLDER: rewrites an installed PyESDB, so that Python 3.14 runs it.
 
 `make windows` needs this until tools/install-windows.sh gets Python 3.15. Each lazy import becomes
 an eager one that tolerates a missing extra. Line numbers stay the same.
@@ -21,10 +21,9 @@ def strip(source: str) -> str:
 
 
 def main() -> None:
-    """Rewrite the named files, and all modules in the named folders."""
-    for path in map(Path, sys.argv[1:]):
-        for file in path.rglob("*.py") if path.is_dir() else [path]:
-            file.write_text(strip(file.read_text("utf-8")), "utf-8")
+    """Rewrite all modules in the folder."""
+    for file in Path(sys.argv[1]).rglob("*.py"):
+        file.write_text(strip(file.read_text("utf-8")), "utf-8")
 
 
 if __name__ == "__main__":

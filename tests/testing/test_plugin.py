@@ -132,7 +132,6 @@ def test_the_fixtures_work_in_a_users_project(tmp_path: Path) -> None:
     assert "11 passed" in pytest_of_a_user(tmp_path, USERS, "-p", "pyesdb_pytest")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 15), reason="`make windows` has no lazy imports")
 def test_pyesdb_is_imported_only_when_it_is_used(tmp_path: Path) -> None:
     options = ("-p", "pyesdb_pytest", "-p", "no:hypothesispytest", "-p", "no:cov")
     assert "1 passed" in pytest_of_a_user(tmp_path, UNUSED, *options)
