@@ -3,6 +3,7 @@
 import os
 import platform
 import statistics
+import subprocess
 import sys
 import time
 import tomllib
@@ -11,7 +12,7 @@ from pathlib import Path
 
 from benchmarks.contestants import bare
 from benchmarks.contestants.peers import message_db, postgres
-from benchmarks.measuring.releases import ROOT
+from benchmarks.measuring.releases import LATEST, ROOT
 from pyesdb.operations.environment import ForeignCpuUsage, system
 from pyesdb.platform.resources import get_cpu_name
 
@@ -56,9 +57,20 @@ def read_version() -> str:
     return project["version"]
 
 
+def _describe_version() -> str:
+    """The version, with a remark if a release of that version has another source."""
+    version = read_version()
+    show = ["git", "show", f"{LATEST}:pyproject.toml"]
+    released = subprocess.run(show, cwd=ROOT, capture_output=True, text=True, check=False)
+    if released.returncode or tomllib.loads(released.stdout)["project"]["version"] != version:
+        return version
+    diff = subprocess.run(["git", "diff", "--quiet", LATEST, "--", "src"], cwd=ROOT, check=False)
+    return f"{version} with later changes" if diff.returncode else version
+
+
 def versions() -> dict[str, str]:
     """Installed versions; a package that runs from its sources has none."""
-    version_by_name = {"pyesdb": read_version()}
+    version_by_name = {"pyesdb": _describe_version()}
     for package in PACKAGES:
         try:
             version_by_name[package] = metadata.version(package)

@@ -27,6 +27,8 @@ IMPORT, MEMORY = "import", "memory after the import"
 NEW, NEW_APPEND = "open what is not there", "first append to what is new"
 OLD, OLD_APPEND = "open what is there", "first append to what was there"
 OPENED, WHOLE = "memory after the first append", "process: start, import, open, append, end"
+TOGETHER = "import, open what is there, first append"
+"""The published time. A package that imports lazily only moves time between these steps."""
 _FROM = {
     # case: (run, step, 0 for milliseconds or 1 for MiB); run 0 finds nothing there, run 1 the same
     IMPORT: (1, "import", 0),
@@ -99,12 +101,15 @@ def _measure(plan: Plan, who: str, number: int) -> dict[str, float]:
         steps = (new, old)[run]
         if step in steps and (who, case) != ("python", IMPORT):
             found[case] = steps[step][kind]
+    if "append" in old:
+        found[TOGETHER] = sum(old[step][0] for step in ("import", "open", "append"))
     return found
 
 
 def run(plan: Plan) -> list[Case]:
     """Milliseconds and MiB; less is better."""
     cases = {case: Case(case, _UNITS[kind]) for case, (_, _, kind) in _FROM.items()}
+    cases[TOGETHER] = Case(TOGETHER, "ms")
     cases[WHOLE] = Case(WHOLE, "ms")
     absent: dict[str, str] = {}
     for who in STEPS:
@@ -130,5 +135,5 @@ def run(plan: Plan) -> list[Case]:
             case.absent[who] = why
         case.absent |= {w: why for w, why in _UNOFFERED.items() if w not in case.samples}
     if not plan.has_variants:
-        return [cases[name] for name in (IMPORT, OLD, OPENED)]
+        return [cases[name] for name in (TOGETHER, OPENED)]
     return [*cases.values(), *_compare_releases(plan)]
