@@ -71,6 +71,8 @@ def open_harness(request: pytest.FixtureRequest, setup: str) -> Iterator[Harness
         patch = stack.enter_context(pytest.MonkeyPatch.context())
         # A test that has called `node_of` may keep the node, or serve it.
         patch.setattr("pyesdb.embedded.database.backend_of", after(restarts.stop, backend_of))
+        for name in "consume", "follow":  # a restart would end their iterators
+            patch.setattr(pyesdb.Store, name, after(restarts.stop, getattr(pyesdb.Store, name)))
         for kind in Worker, AsyncWorker:
             patch.setattr(kind, "run_until_idle", after(harness.before_run, kind.run_until_idle))
         yield harness
