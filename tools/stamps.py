@@ -110,6 +110,11 @@ class Stamps:
                 passed.update(stamp["passed"])
         return passed
 
+    def clear(self) -> None:
+        """Remove these stamps."""
+        for path in self._folder.glob("*.json"):
+            path.unlink()
+
     def add(self, passed: Iterable[str]) -> None:
         """Write a stamp, unless the tree has changed since this object was created."""
         if self._tree is None:

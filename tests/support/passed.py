@@ -1,13 +1,13 @@
 """Stamps the tests that pass, and leaves out those with a stamp (tools/stamps.py).
 
-The checks overlap, and no mark says which tests an earlier one has skipped. Only a run that reaches
-its end leaves a stamp, because the last teardown of each process replays what all its tests have
-written (tests/support/machine/plugin.py). `--slice` splits a long run, so that it can be resumed.
+The checks overlap, and no mark says which tests an earlier one has skipped. Only a successful run
+leaves a stamp, because a test that passes may make another test fail, or the final replay
+(tests/support/machine/plugin.py). `--slice` splits a long run, so that it can be resumed.
 """
 
 import argparse
 import zlib
-from collections import defaultdict
+from collections.abc import Generator
 from pathlib import Path
 from typing import Any
 
@@ -40,20 +40,18 @@ class Results:
 
     def __init__(self, stamps: Stamps) -> None:
         self._stamps = stamps
-        self._passed_by_worker: dict[object, set[str]] = defaultdict(set)
+        self._passed: set[str] = set()
         self._not_passed: set[str] = set()
-        self._failed_workers: set[object] = set()
         self.left_out = 0
 
+    def stamp(self) -> None:
+        self._stamps.add(self._passed - self._not_passed)
+
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        worker = getattr(report, "node", None)
-        if report.failed and report.when not in ("setup", "call"):
-            # A crash, or the teardown of a fixture that earlier tests may have used.
-            self._failed_workers.add(worker)
         if not report.passed:
             self._not_passed.add(report.nodeid)  # a test with subtests has several reports
         elif report.when == "call":
-            self._passed_by_worker[worker].add(report.nodeid)
+            self._passed.add(report.nodeid)
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:
@@ -61,22 +59,13 @@ class Results:
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any, error: object) -> None:
-        if error:
-            self._failed_workers.add(node)
-        else:
+        if not error:
             self.left_out = node.workeroutput.get("left_out", 0)
 
-    @pytest.hookimpl(trylast=True)  # after the session's fixtures
     def pytest_sessionfinish(self, session: pytest.Session, exitstatus: int) -> None:
         is_empty = exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED
         if is_empty and (self.left_out or session.config.option.slice):
             session.exitstatus = pytest.ExitCode.OK
-        if exitstatus not in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
-            return
-        passed: set[str] = set()
-        for worker in self._passed_by_worker.keys() - self._failed_workers:
-            passed |= self._passed_by_worker[worker]
-        self._stamps.add(passed - self._not_passed)
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         if self.left_out:
@@ -105,8 +94,20 @@ def pytest_configure(config: pytest.Config) -> None:
         config.stash[PASSED] = worker_input["passed"]
         return
     stamps = Stamps(config.rootpath, ["tests", *list_other_options(config)])
-    config.stash[PASSED] = stamps.read_passed() if config.option.except_passed else set()
+    if not config.option.except_passed:  # this run may contradict them
+        stamps.clear()
+    config.stash[PASSED] = stamps.read_passed()
     config.pluginmanager.register(Results(stamps), "passed-results")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_cmdline_main(config: pytest.Config) -> Generator[None, int, int]:
+    """Write the stamp last, because pytest's own cleanup may still report a leak."""
+    code = yield
+    results = config.pluginmanager.get_plugin("passed-results")
+    if results and code == pytest.ExitCode.OK:
+        results.stamp()
+    return code
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

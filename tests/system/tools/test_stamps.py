@@ -205,7 +205,9 @@ def replay():
     yield
     assert not is_set("replay-fails")
 
-def test_first(): pass
+def test_first(request):
+    if is_set("cleanup-fails"):  # as after the last garbage collection has found a leak
+        request.config.add_cleanup(lambda: 1 / 0)
 
 def test_skipped():
     if is_set("skip"):
@@ -251,8 +253,8 @@ def run_tests(clone: Path, options: str = "", flags: str = "", code: int = 0) ->
 
 @pytest.mark.parametrize("workers", ["-n 0", "-n 2"])
 def test_a_later_run_repeats_only_the_tests_that_have_not_passed(clone: Path, workers: str) -> None:
-    run_tests(clone, workers, flags="skip fail", code=1)
-    assert run_tests(clone, f"{workers} --except-passed") == {"skipped", "failed", "subtests"}
+    run_tests(clone, workers, flags="skip")
+    assert run_tests(clone, f"{workers} --except-passed") == {"skipped", "subtests"}
     assert run_tests(clone, f"{workers} --except-passed") == set()
 
 
@@ -276,6 +278,9 @@ def test_only_options_that_do_not_change_a_test_share_its_stamp(clone: Path) -> 
 @pytest.mark.parametrize(
     ("flag", "workers", "code"),
     [
+        ("fail", 0, 1),  # the test that has passed may have caused this failure
+        ("fail", 1, 1),
+        ("cleanup-fails", 0, 1),
         ("replay-fails", 0, 1),
         ("replay-fails", 1, 1),
         ("crash", 1, 1),
@@ -283,11 +288,17 @@ def test_only_options_that_do_not_change_a_test_share_its_stamp(clone: Path) -> 
         ("edit", 0, 0),
     ],
 )
-def test_no_test_counts_unless_its_process_ends_well(
+def test_no_test_counts_unless_its_run_succeeds(
     clone: Path, flag: str, workers: int, code: int
 ) -> None:
     assert "first" in run_tests(clone, f"-n {workers}", flag, code)
     assert run_tests(clone, "--except-passed") == ALL
+
+
+def test_a_failure_ends_the_stamp_of_an_earlier_run(clone: Path) -> None:
+    run_tests(clone)
+    run_tests(clone, flags="fail", code=1)
+    assert "failed" in run_tests(clone, "--except-passed")
 
 
 def test_the_slices_run_each_test_once(clone: Path) -> None:
