@@ -2,10 +2,13 @@
 
 import asyncio
 import gc
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,6 +20,7 @@ from pyesdb import NewEvent, select
 from tests.support.contract.tools import output_of, versions
 from tests.support.scale.fixtures import CROWD
 from tests.support.scale.tools import let_rest, node_of, rests, store_files, threads
+from tests.support.server.tools import serving
 from tests.support.stress.interrupts import at_step, interrupt
 
 MANY = 120
@@ -331,6 +335,21 @@ def test_the_trash_expires_after_a_restart_although_no_store_is_used(
     with pyesdb.open(data_dir, durability="os") as db:
         clock.move(hours=25)
         assert list((data_dir / "trash").iterdir())
+        node_of(db).periodic_tasks.run("trash")
+        assert list((data_dir / "trash").iterdir()) == []
+
+
+@pytest.mark.slow
+def test_a_restarted_server_expires_a_store_that_another_process_removes(
+    clock: Any, data_dir: Path
+) -> None:
+    with pyesdb.open(data_dir, durability="os") as db:
+        db.create_store("acme")
+    with pyesdb.open(data_dir, durability="os") as db, serving(db):
+        command = [sys.executable, "-m", "pyesdb", "store", "remove", "acme", "--yes"]
+        subprocess.run([*command, "--data", data_dir], check=True, capture_output=True)
+        assert list((data_dir / "trash").iterdir())
+        clock.set(datetime.now(UTC) + timedelta(hours=25))
         node_of(db).periodic_tasks.run("trash")
         assert list((data_dir / "trash").iterdir()) == []
 
