@@ -8,7 +8,6 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -349,7 +348,7 @@ def test_a_restarted_server_expires_a_store_that_another_process_removes(
         command = [sys.executable, "-m", "pyesdb", "store", "remove", "acme", "--yes"]
         subprocess.run([*command, "--data", data_dir], check=True, capture_output=True)
         assert list((data_dir / "trash").iterdir())
-        clock.set(datetime.now(UTC) + timedelta(hours=25))
+        clock.move(hours=25)
         node_of(db).periodic_tasks.run("trash")
         assert list((data_dir / "trash").iterdir()) == []
 
