@@ -75,6 +75,13 @@ def site(request: pytest.FixtureRequest, tmp_path: Path, clock: Clock) -> Iterat
         yield site
 
 
+@pytest.fixture
+def empty_site(tmp_path: Path, clock: Clock) -> Iterator[Site]:
+    """Its database has never had a store."""
+    with closing(Site(tmp_path, clock)) as site:
+        yield site
+
+
 def after_each_call(
     patch: pytest.MonkeyPatch, owner: object, name: str, action: Callable[[], object]
 ) -> None:

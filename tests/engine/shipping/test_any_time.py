@@ -96,6 +96,8 @@ def test_a_point_in_time_restore_has_exactly_the_rows_of_that_time(
         states.append((store_id, to_us(site.clock.now), rows_of(node.layout.file(store_id))))
         if random.random() < 0.25:
             random.choice([*[site.shipper.ship] * 3, site.shipper.fold, site.restart_shipper])()
+            node = node_of(site.db)  # a restart replaces it
+            node.periodic_tasks.stop()
     site.shipper.ship()
 
     assert any(event.type == "StreamRecovered" for event in site.db.audit())

@@ -85,7 +85,8 @@ def test_the_bucket_gets_no_text_and_no_id_of_a_purged_store(site: Site, new: An
     assert b"needle" not in bucket_content(site.bucket)
     operations.restore_if_empty(new, site.url)
     erasures = [event for event in new.audit() if event.type == "EarlierStoreErased"]
-    assert [event.tags[0].partition("-")[0] for event in erasures] == ["$incarnation"] * 2
+    # the third store was purged in the site's past
+    assert [event.tags[0].partition("-")[0] for event in erasures] == ["$incarnation"] * 3
 
 
 def test_a_server_restores_the_audit_and_shows_it_only_to_administrators(

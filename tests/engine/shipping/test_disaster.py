@@ -311,8 +311,9 @@ def test_an_unreadable_bucket_is_an_error(site: Site, new_disk: NewDisk, damage:
 
 
 def test_restore_if_empty_refuses_an_outdated_copy_of_the_directory(
-    site: Site, tmp_path: Path
+    empty_site: Site, tmp_path: Path
 ) -> None:
+    site = empty_site
     image = shutil.copytree(site.data, tmp_path / "image")
     site.write("acme", "a")
     with pyesdb.open(image) as db, pytest.raises(pyesdb.RequestError, match="outdated copy"):
@@ -348,8 +349,9 @@ def test_a_restore_of_a_named_database_continues_past_a_take_back(
 
 
 def test_the_first_start_with_an_empty_bucket_warns_and_its_tokens_are_backed_up(
-    site: Site, caplog: pytest.LogCaptureFixture
+    empty_site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
+    site = empty_site
     site.bucket.mkdir()
     assert operations.restore_if_empty(site.db, site.url) is None
     assert (caplog.records[-1].levelname, site.url in caplog.text) == ("WARNING", True)
