@@ -53,7 +53,8 @@ def test_the_quick_tests_have_an_environment_to_which_nothing_is_added(tmp_path)
 
 @pytest.mark.parametrize("target", ["ci", "check", "release-check"])
 def test_each_part_of_a_check_has_a_stamp_of_its_environment(target: str) -> None:
-    tool = re.compile(r"-m (pytest|sphinx)|bin/(ruff|lint-imports|basedpyright)|tools/\w+\.py")
+    script = r"tools/(?!strip_lazy_imports)\w+\.py"  # that script builds an environment
+    tool = re.compile(rf"-m (pytest|sphinx)|bin/(ruff|lint-imports|basedpyright)|{script}")
     parts = list(filter(tool.search, list_commands(target)))
     assert parts
     for part in parts:
