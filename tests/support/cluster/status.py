@@ -26,6 +26,6 @@ def served(nodes: Nodes) -> Iterator[str]:
     """The address of node a."""
     with ExitStack() as stack:
         server = Serving(nodes.databases[0])
-        stack.callback(server._server.close)
+        stack.callback(server.server.close)
         reconfigure(server.application, overview=of(nodes))
         yield server.url
