@@ -2,6 +2,7 @@
 
 import sqlite3
 import threading
+import time
 from collections import Counter
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager, suppress
@@ -32,6 +33,8 @@ KEEP_S, TIDY_S = 6 * 3600.0, 600.0
 """How long events are kept, and how often expired ones are removed. This bounds the disk space."""
 WAIT_S = 1.0
 """How long a consumer waits for an event before it checks whether the demo has ended."""
+START_S = 30.0
+"""How long the console waits for the worker."""
 
 
 class Report(NamedTuple):
@@ -142,9 +145,17 @@ def run_route_projection(db: pyesdb.Database, path: Path) -> Generator[None]:
     worker.projection(routes, into=path)
     with run_in_background(worker.run, "demo-worker", threading.Event(), 30.0):
         try:
+            _wait_until_ready(worker)
             yield
         finally:
             worker.stop()
+
+
+def _wait_until_ready(worker: Worker) -> None:
+    """Let the worker start first, or the console's logging would print its start on stderr."""
+    deadline = time.monotonic() + START_S
+    while not worker.status().ready and time.monotonic() < deadline:
+        time.sleep(0.01)
 
 
 def scavenge_expired(db: pyesdb.Database, store_ids: list[str]) -> None:
