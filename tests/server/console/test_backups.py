@@ -269,8 +269,8 @@ def test_an_unconfirmed_purge_is_reported_and_can_be_repeated(
 
 def test_an_erasure_names_the_previous_bucket(site: Site, operator: Browser) -> None:
     former, site.url = site.url, site.bucket.with_name("new").as_uri()
-    site.restart_shipper()
-    site.shipper.ship()
+    site.shipper.close()  # `restart_shipper` would close the server's database, too
+    operations.ship(site.db, site.url)
     site.db.remove_store("acme")
     page = operator.act("/trash/erase?id=acme", typed_name="acme")
     assert f"backup erase acme --from {former}" in page.one(".sheet").one(".banner").text
