@@ -64,7 +64,7 @@ def measure(application: Application, tenants: int, seconds: float) -> None:
 
 def measure_reads(application: Application) -> float:
     """Return the CPU seconds of a default read. The first pass only looks the stores up."""
-    with pyesdb.open(application.url, timeout=600) as db:
+    with pyesdb.open(application.url, timeout=120) as db:
         stores = [db.store(store_id) for store_id in db.list_stores()]
         for store in stores:
             store.read_all().first()
