@@ -25,7 +25,7 @@ Golden = tuple[str, dict[str, Any]]
 VERSIONS = [
     int(path.name.split(".")[0].removeprefix("bucket-")) for path in sorted(HERE.glob("bucket-*"))
 ]
-UNRELEASED: list[int] = []
+UNRELEASED: list[int] = [8]
 """A machine version that may still change. Its release writes its bucket, and empties this list."""
 
 

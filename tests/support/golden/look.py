@@ -25,7 +25,7 @@ from pyesdb.model.subscriptions import GENERATION
 from pyesdb.model.versions import ANY
 
 HERE = Path(__file__).parent
-UNRELEASED: list[int] = []
+UNRELEASED: list[int] = [8]
 """A format that may still change. Its last change writes its fixture, and empties this list."""
 STREAMS = ("order-1", "order-2", "order-3", "gone", "never-again", "log", "$events", "never")
 FEED = (900).to_bytes(16)

@@ -13,9 +13,16 @@ from pyesdb.engine.sqlite.statements import Row, statement
 
 FIRST_FORMAT = 1
 """The format of a new file, unless the catalog records the store's machine version."""
-FORMAT = 7
+FORMAT = 8
 """The newest format. For N >= 3, a file migrates to format N when it gets machine version N."""
-_MIGRATIONS = {3: "format_3", 4: "format_4", 5: "format_5", 6: "format_6", 7: "format_7"}
+_MIGRATIONS = {
+    3: "format_3",
+    4: "format_4",
+    5: "format_5",
+    6: "format_6",
+    7: "format_7",
+    8: "format_8",
+}
 """The name of the migration statement for each target format."""
 FORMATS = (FIRST_FORMAT, *_MIGRATIONS)
 
