@@ -17,6 +17,9 @@ import pyesdb
 from pyesdb import NewEvent, projections, select
 from pyesdb.projections import AsyncProjection, HandlerFailed, Projection
 from pyesdb.projections.read_models import locks
+from pyesdb.projections.rebuilds.request import RebuildRequest
+from pyesdb.runtime.concurrency.blocking import finish
+from pyesdb.worker.declaration import ProjectionPlan
 from tests.support.earlier_catalogs import catalogs_beginning_after
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import OFTEN, TABLE, UPSERT, WRONG, Kit
@@ -39,14 +42,13 @@ async def stray_async(tx: Any, event: Any) -> Any:
     yield tx, event
 
 
-def test_a_resuming_projection_runs_setup_only_without_a_checkpoint(tmp_path: Path) -> None:
-    projection, setups, counts = Projection("p"), list[object](), list[int]()
-    projection.on("E")(nothing)
-    projection.setup(lambda tx: setups.append(tx))  # noqa: PLW0108
-    with pyesdb.open(":memory:") as db:
-        for declared in projection.resuming(), projection.resuming(), projection:
-            declared.catch_up(db.store(), tmp_path / "read.db")
-            counts.append(len(setups))
+def test_a_rebuild_that_is_set_up_runs_setup_only_without_a_checkpoint(lite: Kit) -> None:
+    projection, setups, counts = lite.projection(), list[object](), list[int]()
+    projection.setup(lambda tx: setups.append(tx.execute(TABLE)))
+    plan = ProjectionPlan("totals", projection, lambda _: lite.target, 0)
+    for is_set_up in True, True, False:
+        finish(plan.rebuild(lite.store, lite.target, RebuildRequest(is_set_up=is_set_up)))
+        counts.append(len(setups))
     assert counts == [1, 1, 2]
 
 

@@ -9,6 +9,7 @@ import pyesdb
 from pyesdb.projections import CheckpointsLost, HandlerFailed, Projection
 from pyesdb.projections.checkpoints import dropped_tables
 from pyesdb.worker import Worker
+from pyesdb.worker.declaration import ProjectionPlan
 from tests.support.projections.kits import TABLE, Kit
 from tests.support.projections.turns import Turns, Workers, on
 
@@ -310,7 +311,7 @@ def test_a_store_whose_status_fails_is_not_rebuilt_as_outdated(
     fill(workers, "a")
     kit.change("UPDATE totals SET n = 30")
     worker.projection(kit.projection(), into=kit.target)
-    monkeypatch.setattr(Projection, "status", lambda *_: 1 / 0)
+    monkeypatch.setattr(ProjectionPlan, "status", lambda *_: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         worker.rebuild("totals", outdated=True)
     assert kit.totals() == {"a": (30, 1)}

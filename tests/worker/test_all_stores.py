@@ -15,7 +15,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.projections import HandlerFailed, Projection, ProjectionSuperseded, RebuildRefused
+from pyesdb.projections import HandlerFailed, ProjectionSuperseded, RebuildRefused
+from pyesdb.projections.one_store.rebuild import RebuildCall
 from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed, StoreLag
 from pyesdb.worker.consumers.deploys import format_selector, is_superseded
@@ -277,10 +278,10 @@ def test_the_command_passes_a_rebuilds_option_on(local: Harness, command: Comman
     fill(local, a="E")
     worker = release(local, 1)
     with patch.object(
-        Projection, "rebuild", autospec=True, side_effect=Projection.rebuild
+        RebuildCall, "rebuild", autospec=True, side_effect=RebuildCall.rebuild
     ) as rebuild:
         assert command(worker, "--rebuild", "counts", "--no-atomic").code == 0
-    assert rebuild.call_args.kwargs["atomic"] is False
+    assert rebuild.call_args.args[1].atomic is False
     assert "needs --rebuild" in command(worker, "--no-atomic").err
 
 

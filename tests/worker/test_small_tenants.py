@@ -12,6 +12,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.client.connection import RemoteConnection
 from pyesdb.engine.node.upkeep.commit_detector import CommitDetector
+from pyesdb.projections.one_store.rebuild import RebuildCall
 from pyesdb.projections.rebuilds.guard import RebuildGuard
 from pyesdb.server.access.rights import Identity
 from pyesdb.worker import scan
@@ -158,15 +159,15 @@ def test_a_rebuild_includes_an_event_that_follows_its_summary(
     create_stores(local, 1)
     projecting(local, 1).run_until_idle()
     close_stores(local.db)
-    has_summary, remove_rows = list[bool](), RebuildGuard.remove_rows
+    has_summary, take = list[bool](), RebuildCall._take_and_delete
 
-    async def append_once(guard: RebuildGuard) -> None:
+    async def append_once(call: RebuildCall, guard: RebuildGuard) -> object:
         if not has_summary:
             local.db.store("t-0").append("s", NewEvent("E"))
-        has_summary.append(guard._declared.store_summary is not None)
-        await remove_rows(guard)
+        has_summary.append(call._origin.summary is not None)
+        return await take(call, guard)
 
-    monkeypatch.setattr(RebuildGuard, "remove_rows", append_once)
+    monkeypatch.setattr(RebuildCall, "_take_and_delete", append_once)
     # A watch that has just started also reports the files that this process has just written.
     monkeypatch.setattr(CommitDetector, "iter_changed", lambda *_: iter(()))
     worker = projecting(local, 2)

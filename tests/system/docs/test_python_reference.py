@@ -34,10 +34,8 @@ INTERNAL = {
     "Selector": "clauses classes matches",
     "StoreConfig": "origins",
     "FrozenClock": "ns",
-    "Projection": "is_async resumes resuming resolved selector selection handler setup_hook "
-    "reset_hook trial has_batches is_unattended unattended can_rebuild can_check "
-    "store_summary summarized on_set_up ownership check_can_rebuild "
-    "check_can_check replaced_history skipping_release",
+    "Projection": "is_async resolved selector selection handler setup_hook reset_hook trial "
+    "has_batches can_rebuild can_check ownership check_can_rebuild check_can_check running",
     "Worker": "is_async resolved projection_plan plans",
 }
 """Members without an underscore that only other packages of PyESDB use."""

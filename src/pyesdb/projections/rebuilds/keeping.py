@@ -20,7 +20,7 @@ async def keep_rows(
     declared: BaseProjection, checkpoint: Checkpoint, row: CheckpointRow
 ) -> CheckpointRow:
     """Record in a locked row that this version has built it. Raises ConflictError."""
-    replaced = await stop_replaced(declared, checkpoint)
+    replaced = await stop_replaced(declared, checkpoint, is_asked=True)
     builds = [build for build in (row, *replaced.values()) if not build.is_new]
     if len(builds) != 1 or builds[0].is_reset or builds[0].history != row.history:
         raise pyesdb.ConflictError(

@@ -22,7 +22,7 @@ def list_earlier_names(name: str, listings: Listings) -> list[str]:
 
 
 async def stop_replaced(
-    declared: BaseProjection, own: Checkpoint, earlier_names: Sequence[str] = ()
+    declared: BaseProjection, own: Checkpoint, earlier_names: Sequence[str] = (), *, is_asked: bool
 ) -> dict[str, CheckpointRow]:
     """Stop the old names, which would count each event again. Returns their previous rows."""
     names = list(dict.fromkeys([*declared.replaces, *earlier_names]))
@@ -35,7 +35,7 @@ async def stop_replaced(
         if (is_newer or row.position) and name not in declared.replaces:
             del rows[name]  # only `replaces` stops a name that is in use again
             continue
-        if is_newer and row.is_new and declared.is_unattended:
+        if is_newer and row.is_new and not is_asked:
             del rows[name]  # that name goes back, and is about to stop this one
             continue
         old = Checkpoint(own.model, name, own.store_id, REBUILD_PREFIX + own.name)

@@ -5,12 +5,11 @@ from contextlib import contextmanager
 from functools import partial
 
 from pyesdb.api.for_workers import EitherDatabase
-from pyesdb.projections.aio import access_model
 from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.checkpoints.fates import StoreAudit
-from pyesdb.projections.drivers.target import Target, read_model
+from pyesdb.projections.drivers.target import Target
 from pyesdb.projections.one_store.access import ModelAccess
-from pyesdb.runtime.concurrency.blocking import run_inline
+from pyesdb.projections.one_store.calls import access_model
 from pyesdb.worker.declaration import ProjectionPlan
 
 
@@ -26,11 +25,8 @@ async def read_audit(database: EitherDatabase, store_id: str) -> StoreAudit:
 def open_access(plan: ProjectionPlan, store_id: str, target: Target) -> Generator[ModelAccess]:
     """Prepare one operation on a store's rows, outside the worker's open read models."""
     create = partial(ModelAccess, plan.projection, store_id)
-    if plan.projection.is_async:
-        with access_model(target, create) as access:
-            yield access
-    else:
-        yield create(read_model(target, is_async=False), run_inline)
+    with access_model(target, create, is_async=plan.projection.is_async) as access:
+        yield access
 
 
 async def read_history(plan: ProjectionPlan, store_id: str) -> History | None:

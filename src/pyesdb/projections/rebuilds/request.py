@@ -1,0 +1,34 @@
+"""The arguments of one rebuild or check."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import pyesdb
+from pyesdb.projections.checkpoints.checkpoint import History, Release
+
+OnProgress = Callable[[int, int], None]
+
+
+@dataclass(frozen=True, kw_only=True)
+class RebuildRequest:
+    """See `Projection.rebuild`. Raises RequestError."""
+
+    atomic: bool = True
+    accept_loss: bool = False
+    on_progress: OnProgress | None = None
+    is_set_up: bool = False
+    """Whether the caller has run `setup`, which then runs only for a store without a checkpoint.
+    In PostgreSQL, even CREATE INDEX IF NOT EXISTS waits for the transactions of all stores."""
+    on_set_up: Callable[[], None] | None = None
+    """Called once the rebuild's `setup` has succeeded and is committed."""
+    is_unattended: bool = False
+    """Whether no operator has asked. The rebuild then runs only if it is still due."""
+    replaced_history: History | None = None
+    """The history that a restore with `replace` has ended."""
+    skipping_release: Release | None = None
+    """A release in the checkpoint that has skipped an event of this one."""
+
+    def __post_init__(self) -> None:
+        for name, value in ("atomic", self.atomic), ("accept_loss", self.accept_loss):
+            if type(value) is not bool:
+                raise pyesdb.RequestError(f"{name} must be True or False, not {value!r:.60}.")
