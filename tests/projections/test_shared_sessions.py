@@ -7,13 +7,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy import ForeignKey, event, orm, text
+from sqlalchemy import FetchedValue, ForeignKey, event, orm, text
 from sqlalchemy.exc import IntegrityError
 
 from pyesdb.projections import AsyncProjection, HandlerFailed, Projection
 from tests.projections.test_orms import SESSIONS, Total
 from tests.support.projections.fixtures import kit_of
 from tests.support.projections.kits import TABLE, Kit
+from tests.support.projections.owning import on
 
 pytestmark = pytest.mark.slow
 
@@ -171,6 +172,43 @@ def test_a_hook_of_the_flush_sees_the_rows_of_earlier_calls(kit: Kit, hook: str)
         event.listen(total, hook, lambda _, connection, __: count(connection))
     project(kit, [add_own] * 4)
     assert counts == ([1, 2, 3, 4] if hook == "after_insert" else [0, 1, 2, 3])
+
+
+STABLE_DEFAULT = [
+    f"CREATE FUNCTION earlier() RETURNS bigint STABLE LANGUAGE sql AS '{COUNT}'",
+    "ALTER TABLE totals ALTER c SET DEFAULT earlier()",
+]
+TRIGGER = [
+    f"""CREATE FUNCTION earlier() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    UPDATE totals SET c = ({COUNT}) - 1 WHERE c IS NULL; RETURN NULL; END $$""",
+    "CREATE TRIGGER earlier AFTER INSERT ON totals EXECUTE FUNCTION earlier()",
+]
+
+
+@on("alchemy-postgres-session", "async-alchemy-postgres-asyncpg-session")
+@pytest.mark.parametrize("statements", [STABLE_DEFAULT, TRIGGER], ids=["default", "trigger"])
+@pytest.mark.parametrize("returned", ["key", "default", "nothing"])
+def test_the_database_sees_the_rows_of_exactly_the_earlier_calls(
+    kit: Kit, statements: list[str], returned: str
+) -> None:
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Entry(Base):
+        __tablename__ = "totals"
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+        if returned == "default":
+            c: orm.Mapped[int] = orm.mapped_column(server_default=FetchedValue())
+
+    def add_entry(session: orm.Session, position: int) -> None:
+        session.add(Entry(id=None if returned == "key" else position))
+
+    for statement in "CREATE TABLE totals (id serial PRIMARY KEY, c bigint)", *statements:
+        kit.change(statement)
+    engine = kit.target.kw["bind"]
+    engine.dialect.use_insertmanyvalues_wo_returning = statements is TRIGGER  # as with psycopg2
+    project(kit, [add_entry] * 4)
+    assert kit.rows("SELECT c FROM totals ORDER BY id") == [(0,), (1,), (2,), (3,)]
 
 
 def test_related_objects_keep_the_order_of_their_calls(kit: Kit) -> None:

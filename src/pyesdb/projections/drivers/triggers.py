@@ -10,6 +10,10 @@ _SQLITE_TRIGGERS = """SELECT lower(tbl_name), sql FROM (
 _FROM_TRIGGERS = """FROM pg_trigger
 JOIN pg_class c ON c.oid = coalesce(pg_partition_root(tgrelid), tgrelid)
 JOIN pg_namespace n ON n.oid = c.relnamespace WHERE NOT tgisinternal AND tgenabled <> 'D'"""
+_ON_INSERT = 4
+"""This bit of `pg_trigger.tgtype` is set if an insert fires the trigger."""
+WITH_INSERT_TRIGGERS = f"SELECT c.relname {_FROM_TRIGGERS} AND tgtype & {_ON_INSERT} > 0"
+"""In PostgreSQL: returns the names of these tables, without their schemas."""
 
 
 async def exclude_trigger_targets(
