@@ -141,7 +141,7 @@ def app(kit: Kit) -> Iterator[Any]:
 
 def declare_models(app: Any, on_commit: Any = lambda: None) -> Any:
     projection = Projection("tickets")
-    projection.owns(app.Ticket, store="shop")
+    projection.owns(app.Ticket, store="shop", generated=["id"])
     projection.owns(app.Incident, store="ticket_ptr.shop")
     projection.owns(app.Ticket.labels.through, store="ticket.shop")
     projection.also_writes(app.Label)
@@ -154,6 +154,29 @@ def declare_models(app: Any, on_commit: Any = lambda: None) -> Any:
         tx.on_commit(on_commit)
 
     return projection
+
+
+@on("django-sqlite")
+def test_an_implicit_id_must_be_declared_as_generated(kit: Kit, app: Any) -> None:
+    from django.db import models
+
+    def define(name: str, base: Any, *, proxy: bool = False, **fields: Any) -> Any:
+        meta = type("Meta", (), {"app_label": "other", "proxy": proxy})
+        return type(name, (base,), {"__module__": __name__, "Meta": meta, **fields})
+
+    plain = define("Plain", models.Model)
+    for model in app.Ticket, plain, define("Proxy", plain, proxy=True):
+        for generated in [], ["seen"]:
+            with pytest.raises(pyesdb.RequestError, match=r'generated=\["id"\].*from the events'):
+                Projection("tickets").owns(model, store=None, generated=generated)
+    projection = Projection("tickets")
+    projection.owns(plain, store=None, generated="id")
+    projection.owns(define("Child", plain), store=None)
+    projection.owns(
+        define("Keyed", models.Model, id=models.UUIDField(primary_key=True)), store=None
+    )
+    projection.owns(app.Ticket.labels.through, store=None)
+    projection.also_writes(app.Label)
 
 
 @DJANGO

@@ -69,11 +69,11 @@ def _list_django_fields(model: Any) -> list[Any]:
 
 
 def list_generated_columns(source: Any) -> list[str]:
-    """Return Django's implicit id, and its columns with `auto_now` or `auto_now_add`."""
+    """Return Django's automatic times, and the id of an automatic many-to-many table."""
     columns: list[str] = []
     for field in _list_django_fields(source) if is_django_model(source) else ():
         is_time = getattr(field, "auto_now", False) or getattr(field, "auto_now_add", False)
-        if is_time or (field.auto_created and not field.is_relation):
+        if is_time or (field.primary_key and source._meta.auto_created):
             columns.append(field.column)
     return columns
 
