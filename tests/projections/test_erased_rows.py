@@ -173,6 +173,18 @@ def test_an_erased_person_excuses_no_other_loss(local: Harness, types: tuple[str
         club.worker.rebuild("people", store_id="t-1")
 
 
+def test_a_rebuild_takes_yes_only_with_accept_loss(
+    local: Harness, command: Callable[..., Any]
+) -> None:
+    club = Club(local)
+    club.archive("bob")
+    assert command(club.worker, "--rebuild", "people", "--yes").code == 2
+    assert command(club.worker, "--rebuild", "people", "--accept-loss", "--yes").code == 0
+    assert club.names() == ["ada", "cy"]
+    for options in ["--yes", "--accept-loss"], ["--accept-loss", "--yes", "--store", "t-1"]:
+        assert command(club.worker, "--rebuild", "people", *options).code == 0
+
+
 @pytest.mark.parametrize("tombstone", [True, False])
 def test_an_archived_stream_keeps_its_rows_until_an_operator_decides(
     local: Harness, command: Callable[..., Any], tombstone: bool
