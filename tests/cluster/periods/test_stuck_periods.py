@@ -38,14 +38,6 @@ from tests.support.waiting import equals, until
 pytestmark = pytest.mark.slow
 
 
-def retire(tenants: Tenants) -> None:
-    def is_retired() -> bool:
-        tenants.records.retire([tenants.key], lambda _: None)
-        return tenants.key not in tenants.records.listed.streams
-
-    until(is_retired)
-
-
 def wait_for_deletion(tenants: Tenants) -> None:
     until(lambda: tenants.key not in tenants.logs.streams.list_keys())
 
@@ -90,7 +82,7 @@ def test_entries_of_a_store_without_its_key_are_saved_until_the_key_returns(
     lose_entries_and_key(tenants, tmp_path, secret, 2)
     if meanwhile == "removal":
         keyed.databases[0].remove_store("shop")
-    retire(tenants)
+    tenants.retire()
     wait_for_deletion(tenants)
     assert [path[0] for path in saved_files(keyed.base)] == ["a", "b", "c"]
     assert files_with(secret, keyed.base.glob("*/saved")) == []
@@ -123,7 +115,7 @@ def test_a_period_is_not_deleted_until_every_node_has_saved_it(
 
     with monkeypatch.context() as patch:
         patch.setattr(tenants.node(2).saved_periods, "add", fail)
-        retire(tenants)
+        tenants.retire()
         until(lambda: len(refused) > 6 or not tenants.record("shop").periods)
         assert "shop" in tenants.waiting()
     wait_for_deletion(tenants)
@@ -146,7 +138,7 @@ def test_a_period_is_not_deleted_while_a_node_is_unresponsive(
             return stuck_periods.Survey(replicas, {"c"})
 
         monkeypatch.setattr(closer._stuck, "_survey", survey)
-    retire(tenants)
+    tenants.retire()
     until(lambda: len(surveys) > 30 or not tenants.record("shop").periods)
     assert "shop" in tenants.waiting()
 
@@ -155,7 +147,7 @@ def test_a_period_is_not_deleted_while_a_node_is_unresponsive(
 def test_a_damaged_saved_period_is_not_applied(keyed: Nodes, tmp_path: Path) -> None:
     tenants = Tenants(keyed)
     lose_entries_and_key(tenants, tmp_path, 1)
-    retire(tenants)
+    tenants.retire()
     wait_for_deletion(tenants)
     (file,) = keyed.base.glob("c/saved/*")
     content = bytearray(file.read_bytes())
@@ -171,7 +163,7 @@ def test_a_node_without_the_key_copies_the_store_once_the_key_returns(keyed: Nod
     tenants = Tenants(keyed)
     take_key(keyed, "c")
     tenants.append(1, "shop")
-    retire(tenants)
+    tenants.retire()
     wait_for_deletion(tenants)
     assert saved_files(keyed.base) == []
     return_key(keyed)
@@ -214,7 +206,7 @@ def test_a_removed_store_with_damaged_replicas_releases_its_stream(
     tenants = Tenants(nodes)
     ruin(tenants)
     nodes.databases[0].remove_store("shop")
-    retire(tenants)
+    tenants.retire()
     wait_for_deletion(tenants)
     assert len(saved_files(nodes.base)) == 3
     nodes.databases[0].erase_from_trash("shop")
@@ -228,7 +220,7 @@ def test_a_trashed_store_is_reported_while_it_holds_a_stream(
     tenants = Tenants(nodes)
     ruin(tenants)
     nodes.databases[0].remove_store("shop")
-    retire(tenants)
+    tenants.retire()
     until(lambda: tenants.waiting() <= {"shop"})
     incarnation = tenants.incarnations["shop"]
     (warning,) = status.of(nodes).describe_replicas("*").warnings

@@ -17,7 +17,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import balancing
 from pyesdb.cluster.upkeep.moving_logs import plan_next_change
 from pyesdb.engine.log.periods import FIRST
-from pyesdb.engine.log.sharing import build_shared_key
+from pyesdb.engine.log.sharing import SharedList, build_shared_key
 from pyesdb.engine.node.cluster.log_records import ONLY_FIRST
 from tests.support.cluster.moving import moving
 from tests.support.cluster.zones import excluding, log, placed
@@ -35,6 +35,7 @@ class JetStream:
         self.streams = self
         self.full: set[str] = set()
         self.full_servers = SimpleNamespace(nodes=lambda: self.full)
+        self.records = SimpleNamespace(listed=SharedList())
         self.obeys = True
         patch.setattr(balancing, "time", SimpleNamespace(monotonic=lambda: self.now))
         self._balancer = balancing.LogBalancer(this, lambda: self.is_healthy)
@@ -196,10 +197,27 @@ def test_only_the_first_of_more_than_three_nodes_balances(
     assert JetStream(placement, ["abc"] * 20, monkeypatch).run(40) == 0
 
 
-def test_shared_streams_stay_until_they_are_retired(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shared_streams_that_age_stay_until_they_are_retired(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     cluster = JetStream(placed("     "), [], monkeypatch)
     cluster.logs = {f"pyesdb-{build_shared_key(str(number), 3)}": "abc" for number in range(9)}
     assert cluster.run(40) == 0
+
+
+def test_lasting_shared_streams_are_spread_apart_from_the_other_logs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    own = ["abc", "bcd", "cde", "dea", "eab"]
+    cluster = JetStream(placed("     "), own, monkeypatch)
+    keys = tuple(build_shared_key(str(number), 3) for number in range(5))
+    cluster.logs |= {f"pyesdb-{key}": "abc" for key in keys}
+    cluster.records.listed = SharedList(1, keys, dict.fromkeys(keys))
+    cluster.run(40)
+    logs = list(cluster.logs.values())
+    assert logs[:5] == own
+    assert Counter("".join(logs[5:])) == dict.fromkeys("abcde", 3)
+    assert sorted(nodes[0] for nodes in logs[5:]) == list("abcde")
 
 
 def test_a_move_keeps_its_tags_until_it_has_ended() -> None:

@@ -12,12 +12,13 @@ from pyesdb.cluster.upkeep import rotation, sleeping
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.engine.log import sharing
 from pyesdb.engine.log.periods import LogRecord
-from pyesdb.engine.log.sharing import SharedList, is_shared, parse_replicas
+from pyesdb.engine.log.sharing import LASTING_SINCE, SharedList, is_shared, parse_replicas
 from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import OutcomeUnknown, PyesdbError
 from pyesdb.model.versions import ANY
+from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.options import chosen
 from tests.support.replicated.members import FAULTS, Call
 from tests.support.replicated.periods import nothing
@@ -120,6 +121,7 @@ def run(folder: Path, seed: int) -> int:
         cluster.away, cluster.raft_groups = "", {}
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(rotation, "AGE_S", 0.0)
+            patch.setattr(rotation, "LASTING_MAX", 0)
             cluster.upkeep_until(lambda: not cluster.named)
         sweep(cluster.nodes[0])
         check(cluster, appends)
@@ -218,6 +220,7 @@ def test_old_streams_retire_one_at_a_time(
 ) -> None:
     monkeypatch.setattr(sharing, "PERIODS_MAX", 1)
     keys = write(cluster, *STORES)
+    cluster.age_all(now_us())
     monkeypatch.setattr(rotation, "AGE_S", 0.0)
     for node in cluster.nodes:
         node.sleeping.rotation.run()
@@ -251,14 +254,118 @@ def test_the_age_limit_grows_with_the_awake_stores_up_to_an_hour(
 ) -> None:
     node = cluster.nodes[0]
     write(cluster, 1, 2)
-    created = node.records.now() - age_s * 10**6
+    requested = node.records.now() - age_s * 10**6
+    cluster.age_all(requested)
     with monkeypatch.context() as patch:
         patch.setattr(rotation, "STORES_PER_AGE", stores_per_age)
-        patch.setattr(rotation, "parse_deadline", lambda _: created + rotation.LIFE_US)
-        patch.setattr(node.records, "now", lambda: created + age_s * 10**6)
+        patch.setattr(node.records, "now", lambda: requested + age_s * 10**6)
         node.sleeping.rotation.run()
     cluster.settle()
     assert bool(cluster.retired) == is_retired
+
+
+def run_upkeep(cluster: SharingCluster, later_s: float = 0) -> None:
+    """Let each node run a few rounds, some time from now."""
+    for node in cluster.nodes * 3:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(node.records, "now", lambda: now_us() + int(later_s * 1e6))
+            node.upkeep()
+        cluster.settle()
+
+
+def restart_all(cluster: SharingCluster) -> None:
+    for node in cluster.nodes:
+        node.restart(node.system.applier.newest_entry, node.entries())
+    cluster.settle()
+
+
+def test_an_idle_day_writes_no_log_record(cluster: SharingCluster) -> None:
+    write(cluster, *STORES)
+    before = cluster.catalog.last
+    run_upkeep(cluster, 86_400)
+    restart_all(cluster)
+    run_upkeep(cluster, 86_400)
+    assert cluster.catalog.last == before
+
+
+@pytest.mark.parametrize("cause", ["removal", "purge", "shrinking", "own group", "replicas"])
+def test_a_change_of_the_catalog_makes_a_stream_age_even_if_all_nodes_restart(
+    cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    monkeypatch.setattr(sharing, "PERIODS_MAX", 2)
+    cluster.raft_groups = {3: "shared"}
+    key, _, neighbour = write(cluster, *STORES)
+    match cause:
+        case "removal":
+            cluster.removed.add(1)
+        case "purge":
+            cluster.erased.add(1)
+        case "shrinking":
+            cluster.count = 200
+        case "own group":
+            cluster.raft_groups[1] = "own"
+        case _:
+            cluster.replicas[1] = 5
+    restart_all(cluster)
+    run_upkeep(cluster)
+    restart_all(cluster)
+    run_upkeep(cluster, 500)
+    assert cluster.retired == set()
+    run_upkeep(cluster, 600)
+    assert cluster.retired == {key}
+    cluster.upkeep_until(lambda: key not in cluster.streams)
+    assert cluster.nodes[0].records.listed.is_lasting(neighbour)
+    assert (
+        key
+        not in cluster.nodes[0].records.traced | cluster.nodes[0].records.listed.aging_since.keys()
+    )
+
+
+def test_a_repeated_request_does_not_postpone_the_retirement() -> None:
+    listed = SharedList().with_stream("m1r3", LASTING_SINCE).with_aging(["m1r3"], 5)
+    assert listed.with_aging(["m1r3", "m2r3"], 9) == SharedList(0, ("m1r3",), {"m1r3": 5})
+
+
+def test_a_stream_from_before_version_8_ages_from_its_creation(tmp_path: Path) -> None:
+    with closing(SharingCluster(tmp_path, 1, FAULTS[0], LASTING_SINCE - 1)) as cluster:
+        (old,) = write(cluster, 1)
+        raising = c.catalog_command(c.RaiseMachine, ("lab", 0), LASTING_SINCE, LASTING_SINCE)
+        cluster.nodes[0].system.post(Call(raising).posted)
+        cluster.settle()
+        cluster.replicas[2] = 5
+        (new,) = write(cluster, 2)
+        run_upkeep(cluster, 500)
+        assert cluster.retired == set()
+        run_upkeep(cluster, 600)
+        assert cluster.retired == {old}
+        assert cluster.nodes[0].records.listed.is_lasting(new)
+
+
+def test_a_lasting_stream_retires_when_it_is_full(
+    cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (key,) = write(cluster, 1)
+    monkeypatch.setattr(rotation, "MESSAGES_MAX", cluster.size(key)[0] + 1)
+    run_upkeep(cluster)
+    assert cluster.retired == set()
+    write(cluster, 1)
+    run_upkeep(cluster)
+    assert cluster.retired == {key}
+
+
+@pytest.mark.parametrize(("limit", "value"), [("LASTING_MAX", 2), ("LASTING_FULL_MAX", 1)])
+def test_the_oldest_streams_age_if_too_many_or_too_much_would_last(
+    cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(sharing, "PERIODS_MAX", 1)
+    keys = write(cluster, *STORES)
+    for node in cluster.nodes:
+        node.shared.size = lambda _: (0, rotation.BYTES_MAX // 2)
+    monkeypatch.setattr(rotation, limit, value)
+    run_upkeep(cluster)
+    run_upkeep(cluster, 600)
+    assert cluster.retired == {keys[0]}
+    assert cluster.nodes[0].records.listed.aging_since == dict.fromkeys(keys[1:])
 
 
 @pytest.mark.slow

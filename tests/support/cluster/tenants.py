@@ -85,6 +85,13 @@ class Tenants:
             for database in self.nodes.databases:
                 assert [event.json() for event in database.store(store_id).read("s")] == data
 
+    def retire(self) -> None:
+        def is_retired() -> bool:
+            self.records.retire([self.key], lambda _: None)
+            return self.key not in self.records.listed.streams
+
+        until(is_retired)
+
     def delete_stream(self) -> None:
         """The nodes notice that at once, as they would with the next write."""
         self.logs.streams.delete_stream(self.key)

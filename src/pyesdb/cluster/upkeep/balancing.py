@@ -58,8 +58,8 @@ class LogBalancer:
         self._nodes: Sequence[str] = ()
         """The active nodes at the last round; empty if one was not healthy."""
         self._not_before = 0.0
-        self._unevenness: tuple[int, int] | None = None
-        """The result of `_measure_unevenness` before the last steps; None after a pause."""
+        self._unevenness: list[tuple[int, int]] | None = None
+        """`_measure_unevenness` of each kind before the last steps; None after a pause."""
 
     def balance(self) -> None:
         """Take the next steps, if any are due. Replicas move before leaders."""
@@ -77,15 +77,26 @@ class LogBalancer:
             if any(map(is_moving, streams)):
                 self._not_before = now
             elif all(_is_in_place(stream, placement) for stream in streams):
-                # The shared streams are replaced every few minutes, so no move can offset them.
-                lasting = [each for each in streams if not is_shared(get_stream_key(each))]
-                before, self._unevenness = self._unevenness, _measure_unevenness(lasting)
-                if (before is None or self._unevenness < before) and self._take_steps(lasting):
+                kinds = self._split_by_kind(streams)
+                before = self._unevenness
+                self._unevenness = list(map(_measure_unevenness, kinds))
+                has_improved = before is None or self._unevenness < before
+                if has_improved and any(map(self._take_steps, kinds)):
                     self._not_before = now
                 else:
                     self._not_before, self._unevenness = now + BALANCED_S, None
         except Unavailable as error:
             logger.debug("The logs are not balanced now: %s", error)
+
+    def _split_by_kind(self, streams: Sequence[StreamInfo]) -> list[list[StreamInfo]]:
+        """Return the dedicated and the shared streams, whose loads are too different to offset.
+
+        A shared stream that ages is left out, because it is replaced soon.
+        """
+        records = self._replication.streams.records
+        assert records is not None
+        own = [each for each in streams if not is_shared(get_stream_key(each))]
+        return [own, [each for each in streams if records.listed.is_lasting(get_stream_key(each))]]
 
     def _take_steps(self, streams: Sequence[StreamInfo]) -> bool:
         """Return False if the logs are balanced. Raises Unavailable."""
@@ -168,4 +179,4 @@ def _choose_steps(
 
 def _may_move(stream: StreamInfo) -> bool:
     """False for the catalog, on which all stores depend."""
-    return get_incarnation(stream) != 0
+    return is_shared(get_stream_key(stream)) or get_incarnation(stream) != 0

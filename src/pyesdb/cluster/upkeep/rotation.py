@@ -2,13 +2,19 @@
 
 This replaces truncation, because the entries of a shared stream are counted from its first message.
 `sleeping` closes the periods of a retired stream. Any node may run or repeat any step.
+
+Retiring is expensive, so a stream ages only on request (`SharedList.aging_since`). A scavenge or a
+redaction makes its own request. This module derives all other requests from the catalog, so a crash
+loses none.
 """
 
 import time
+from collections.abc import Collection
 
 from pyesdb.cluster.logs.new_streams import LIFE_US, parse_deadline
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
+from pyesdb.engine.log.sharing import SharedList
 from pyesdb.engine.node.context import Context
 from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
@@ -16,8 +22,13 @@ from pyesdb.runtime.telemetry.log import cluster_logger as logger
 BYTES_MAX = 64 << 20
 MESSAGES_MAX = 50_000
 """A stream is retired at BYTES_MAX or MESSAGES_MAX. This bounds startup reads and index size."""
+LASTING_MAX = 16
+"""At most this many streams last, because each needs a Raft group, and a cache on every node."""
+LASTING_FULL_MAX = 4
+"""Together, the lasting streams hold at most as much as this many full ones. A starting node reads
+them all."""
 AGE_S = 600.0
-"""A stream is retired at this age, so deleted data disappears even without an erasure."""
+"""A stream is retired this long after a request, so removed data disappears without an erasure."""
 STORES_PER_AGE = 1_000
 AGES_MAX = 6
 """With more awake stores, the age limit grows in proportion, up to this multiple of AGE_S.
@@ -45,35 +56,61 @@ class StreamRotation:
         """The shared streams that the catalog has named, and that this node has not deleted."""
         self._retired_stores = 0, 0.0
         """How many stores are in retired streams, and since when (monotonic seconds)."""
-        self._is_retiring = False
+        self._is_writing = False
 
-    def run(self) -> None:
-        """Retire the streams that are due, and delete the unused ones. Raises Unavailable."""
-        listed, in_use = self._records.listed.streams, self._records.shared_streams()
-        due = [key for key in listed if self._is_large(key)]
-        if not self._is_emptying(in_use.difference(listed)) and not due:
-            age_max_s = _compute_age_max_s(sum(map(self._records.count_stores, listed)))
-            due = [key for key in listed if self._is_old(key, age_max_s)][:1]
-        if due and not self._is_retiring:
-            self._is_retiring = True
-            self._records.retire(due, self._on_retired)
+    def run(self, unwanted: Collection[str] = ()) -> None:
+        """Update the list, and delete the unused streams. Raises Unavailable.
+
+        The `unwanted` streams have a store that was removed, or that would no longer share.
+        """
+        listed = self._records.listed
+        in_use = self._records.shared_streams()
+        planned = listed.without(self._find_due(listed, in_use))
+        left = [key for key in listed.streams if key in self._records.traced]
+        planned = planned.with_aging([*unwanted, *left], self._records.now())
+        planned = planned.with_aging(self._find_surplus(planned), self._records.now())
+        if planned != listed and not self._is_writing:
+            self._is_writing = True
+            self._records.write_list(planned, self._on_written)
         self._recorded |= in_use
         for key in unused_streams(self._node, sorted(self._recorded - in_use), were_recorded=True):
             self._replication.streams.delete_stream(key)
             self._recorded.remove(key)
             logger.info("The shared stream %s is deleted.", key)
 
-    def _on_retired(self, _: bool | PyesdbError, /) -> None:  # noqa: FBT001
-        self._is_retiring = False
+    def _on_written(self, _: bool | PyesdbError, /) -> None:  # noqa: FBT001
+        self._is_writing = False
 
-    def _is_large(self, key: str) -> bool:
+    def _find_due(self, listed: SharedList, in_use: frozenset[str]) -> list[str]:
+        """Select the full streams, or else one old stream."""
+        full = [key for key in listed.streams if self._measure_fill(key) >= 1]
+        if self._is_emptying(in_use.difference(listed.streams)) or full:
+            return full
+        age_max_s = _compute_age_max_s(sum(map(self._records.count_stores, listed.streams)))
+        return [key for key in listed.streams if self._is_old(listed, key, age_max_s)][:1]
+
+    def _find_surplus(self, listed: SharedList) -> list[str]:
+        """Select the oldest lasting streams, as far as they exceed the limits."""
+        lasting = list(filter(listed.is_lasting, listed.streams))
+        surplus: list[str] = []
+        while (
+            len(lasting) > LASTING_MAX or sum(map(self._measure_fill, lasting)) > LASTING_FULL_MAX
+        ):
+            surplus.append(lasting.pop(0))
+        return surplus
+
+    def _measure_fill(self, key: str) -> float:
+        """Return a stream's size, as a share of the size at which it is retired."""
         messages, size = self._replication.shared.size(key)
-        return messages >= MESSAGES_MAX or size >= BYTES_MAX
+        return max(messages / MESSAGES_MAX, size / BYTES_MAX)
 
-    def _is_old(self, key: str, age_max_s: float) -> bool:
+    def _is_old(self, listed: SharedList, key: str, age_max_s: float) -> bool:
         """True if a stream has reached the age limit, or a wrong clock has dated it AGE_S ahead."""
         created = (parse_deadline(key) or 0) - LIFE_US
-        age_s = (self._records.now() - created) / 1e6
+        since = listed.aging_since.get(key, created)
+        if since is None:
+            return False
+        age_s = (self._records.now() - since) / 1e6
         return not -AGE_S < age_s < age_max_s
 
     def _is_emptying(self, retired: frozenset[str]) -> bool:

@@ -7,12 +7,16 @@ Invariants:
 - The request to add a stream names the list's version, so a retired stream is never listed again.
 """
 
+from collections.abc import Collection
+
 import msgspec
 
 PERIODS_MAX = 1_000
 """A shared stream accepts at most this many stores, because retirement closes all their periods."""
 OWN_STORES_MAX = 200
 """With `raft_group = "auto"`, a cluster shares streams only above this number of stores."""
+LASTING_SINCE = 8
+"""From this machine version, a new stream ages only on request. Older nodes make no requests."""
 
 
 class SharedList(msgspec.Struct, frozen=True, array_like=True):
@@ -20,6 +24,33 @@ class SharedList(msgspec.Struct, frozen=True, array_like=True):
 
     version: int = 0
     streams: tuple[str, ...] = ()
+    aging_since: dict[str, int | None] = {}
+    """When a stream's retirement was requested (us), or None while the stream is *lasting*.
+
+    A stream that is missing here began before LASTING_SINCE, and ages from its creation.
+    """
+
+    def is_lasting(self, key: str) -> bool:
+        """True if a stream is listed, and age does not retire it."""
+        return key in self.aging_since and self.aging_since[key] is None
+
+    def with_stream(self, key: str, machine: int) -> SharedList:
+        """Return the list with a new stream. `machine` is the cluster's version."""
+        aging_since = self.aging_since.copy()
+        if machine >= LASTING_SINCE:
+            aging_since[key] = None
+        return SharedList(self.version, (*self.streams, key), aging_since)
+
+    def with_aging(self, keys: Collection[str], now: int) -> SharedList:
+        """Return the list in which these streams age. A repeated request keeps the first time."""
+        requests = dict.fromkeys(filter(self.is_lasting, keys), now)
+        return SharedList(self.version, self.streams, self.aging_since | requests)
+
+    def without(self, keys: Collection[str]) -> SharedList:
+        """Return the list in which these streams are retired."""
+        streams = tuple([key for key in self.streams if key not in keys])
+        aging_since = {key: since for key, since in self.aging_since.items() if key in streams}
+        return SharedList(self.version, streams, aging_since)
 
 
 def build_shared_key(unique: str, replicas: int) -> str:

@@ -71,6 +71,8 @@ class LogRecords:
         self._stores_by_stream: dict[str, set[int]] = {}
         """The incarnations that have a period in each shared stream."""
         self._shared_streams: frozenset[str] = frozenset()
+        self.traced: set[str] = set()
+        """The shared streams in use that a store has left, so that its record has their trace."""
         self.abandoned: set[str] = set()
         """Streams from which this process applies no more entries (`abandoned_streams`)."""
         self.listeners: list[Callable[[set[int]], None]] = []
@@ -127,6 +129,11 @@ class LogRecords:
             earlier = {period.stream for period in record.periods if period.after < entry}
             return earlier.union(record.traces) & self._shared_streams
 
+    @property
+    def machine(self) -> int:
+        """The cluster's machine version."""
+        return self._system.applier.next_machine_version
+
     def now(self) -> int:
         """The earliest time (us) that the catalog's next entry can have, if clocks agree."""
         return max(now_us(), self._system.applier.known.clock)
@@ -144,6 +151,7 @@ class LogRecords:
                 self.version = version
             if rows:  # last, because a stream may appear unused until all rows are read
                 self._shared_streams = frozenset([*self.listed.streams, *self._stores_by_stream])
+                self.traced &= self._shared_streams
         for listener in self.listeners if rows else ():
             listener({incarnation for _, incarnation, _ in rows} - {SHARED_LIST})
 
@@ -165,6 +173,7 @@ class LogRecords:
         for key in shared:
             self._stores_by_stream.setdefault(key, set()).add(incarnation)
         self._records[incarnation] = record
+        self.traced.update(record.traces)
         for key in {period.stream for period in previous.periods}.difference(periods):
             self._owners.pop(key, None)
             if (stores := self._stores_by_stream.get(key)) is not None:
@@ -181,6 +190,18 @@ class LogRecords:
             self._upkeep_ids.discard(incarnation)
         else:
             self._upkeep_ids.add(incarnation)
+
+    def age_streams_of(self, incarnation: int, timeout_s: float) -> None:
+        """Make the shared streams with a store's data retire by age. Raises PyesdbError.
+
+        Call this before removing data, because the process may crash afterwards. Call it again
+        after the removal, because the store may have entered another stream meanwhile.
+        """
+        keys = self.streams_with_data(incarnation)
+        while any(map(self.listed.is_lasting, keys)):
+            aging_list = self.listed.with_aging(keys, self.now())
+            self._system.submit(record_command(SHARED_LIST, aging_list), timeout_s)
+            self.refresh()
 
     # -- non-blocking requests
 
@@ -210,11 +231,11 @@ class LogRecords:
     def retire(self, keys: Collection[str], on_done: OnWritten) -> None:
         """Remove shared streams from the list, unless the catalog has a newer list."""
         listed = self.listed
-        remaining = tuple([key for key in listed.streams if key not in keys])
-        if remaining == listed.streams:
+        remaining = listed.without(keys)
+        if remaining == listed:
             on_done(True)  # noqa: FBT003
         else:
-            self.write_list(SharedList(listed.version, remaining), on_done)
+            self.write_list(remaining, on_done)
 
     def _post_until(self, command: RecordLog, on_done: OnWritten, until: int) -> None:
         self._post(replace(command, expires=min(until, self.now() + EXPIRES_US)), on_done)

@@ -125,7 +125,7 @@ class SharedStreamWaker:
 
     def _add_stream(self, listed: sharing.SharedList, replicas: int, on_done: OnDone) -> None:
         def write(stream: NewStream, on_written: OnWritten) -> None:
-            extended_list = sharing.SharedList(listed.version, (*listed.streams, stream.key))
+            extended_list = listed.with_stream(stream.key, self._records.machine)
             self._records.write_list(extended_list, on_written, stream.until)
 
         with self._mutex:
