@@ -5,8 +5,7 @@ Only `StoreTurn` assigns a step. The code that runs a step calls the method for 
     step             outcome                                 method            next step
     (a turn begins)                                          begin             1, 2, 3, 4 or DONE
     1 TAKE_OVER      this release may continue the row       on_taken_over     by the position
-                     the rows are outdated or were set back  on_outdated       7
-                     another release has skipped an event    on_gap            7
+                     the verdict is a rebuild                on_outdated       7
                      the handlers need a check               on_unknown_code   8
                      they wait for other stores' checks      on_busy           BUSY
                      a part of a gap is not checked yet                        1
@@ -41,12 +40,13 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History, Release
+from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
 from pyesdb.projections.checkpoints.examined_head import HeadSummary, is_confirmed
 from pyesdb.projections.checkpoints.failures import FailureKind, is_worth_recording
 from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.projections.transactions.checks import CheckpointChecks
 from pyesdb.projections.transactions.origin import BatchReader, Origin, Window
+from pyesdb.projections.transactions.verdict import Gap
 
 Error = Exception | asyncio.CancelledError
 """A handler raises CancelledError if it awaits a task that was cancelled."""
@@ -122,8 +122,7 @@ class StoreTurn:
     """The checkpoint as this turn has last read it."""
     is_alone: bool = False
     """Whether the store needs its own transaction, because a shared one has failed."""
-    skipping_release: Release | None = None
-    """A release in the checkpoint that has skipped an event of this one."""
+    gap: Gap | None = None
     window: Window = _NO_EVENTS
     reader: BatchReader | None = None
     _origin: Origin | None = None
@@ -251,15 +250,10 @@ class StoreTurn:
         self.step = Step.LAGGING
 
     def on_outdated(self) -> None:
-        """Rebuild rows that are outdated, or whose store was set back."""
+        """Rebuild rows that are outdated, have a gap, or whose store was set back."""
         self.progress.is_set_up = False
         self.progress.was_busy = False
         self.step = Step.REBUILD
-
-    def on_gap(self, release: Release) -> None:
-        """Rebuild rows that lack events which another release has skipped."""
-        self.skipping_release = release
-        self.on_outdated()
 
     def on_unknown_code(self) -> None:
         """Check the handlers before they continue the rows."""
@@ -281,6 +275,7 @@ class StoreTurn:
         self.progress.is_set_up = True
         self.progress.position = None
         self.progress.gap_check = None
+        self.gap = None
         self.step = Step.READ_CHECKPOINT
 
     def postpone_slow(self) -> None:

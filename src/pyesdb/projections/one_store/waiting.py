@@ -4,14 +4,11 @@ import time
 from contextlib import suppress
 from functools import partial
 
-from msgspec.structs import replace
-
 import pyesdb
 from pyesdb.model.durations import to_number
 from pyesdb.projections.checkpoints.checkpoint import (
     REBUILD_PREFIX,
     CheckpointRow,
-    Release,
 )
 from pyesdb.projections.errors import (
     ProjectionGap,
@@ -19,11 +16,20 @@ from pyesdb.projections.errors import (
 from pyesdb.projections.one_store.projector import POLL_S, ProjectorCall
 from pyesdb.projections.rebuilds.automatic import (
     follows_lifecycle,
-    goes_back,
     is_set_back,
-    must_rebuild,
 )
-from pyesdb.projections.transactions.erasures import ErasuresByType, add_erasures
+from pyesdb.projections.transactions.erasures import ErasuresByType
+from pyesdb.projections.transactions.verdict import (
+    Gap,
+    Rebuild,
+    Stopped,
+    StoreFacts,
+    TryCode,
+    carry_over,
+    goes_back,
+    is_current,
+    judge,
+)
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.spans import bookkeeping
@@ -35,6 +41,11 @@ _IS_FREE = "SELECT pg_try_advisory_xact_lock_shared(:key)"
 
 class WaitCall(ProjectorCall):
     """Runs one call of `wait_for`."""
+
+    _erasures: ErasuresByType = None
+    _needed = 0
+    """The checkpoint must reach this position before another check can succeed."""
+    _gap: Gap | None = None
 
     @bookkeeping
     async def wait_for(self, position: int | None, timeout: pyesdb.Duration) -> None:
@@ -49,32 +60,17 @@ class WaitCall(ProjectorCall):
             return
         deadline, backoff = time.monotonic() + timeout_s, Backoff(*POLL_S)
         self._history = await self._origin.history()
-        erasures = await self._origin.read_erasures()
-        needed = 0  # the checkpoint must reach this position before another check can succeed
-        gap: ProjectionGap | None = None
-        gap_release: Release | None = None  # the gap remains until a rebuild changes the release
+        self._erasures = await self._origin.read_erasures()
         while True:
-            row = await self._run(self._open_and_select(partial(self._read_started, erasures)))
-            if row is None or row.release != gap_release:
-                gap = None
-            is_replaced = row is not None and await self._awaits_rebuild(row)
-            if row is not None and not is_replaced:
-                row = self._checks.check_history(row, self._history)
-                self._checks.check_replaced(row)
-                is_due = row.is_reset or (row.losses.outdated and not row.losses.refusal)
-                if gap is None and row.position >= needed and not is_due:
-                    missing = await self._find_first_missing(row.position, position)
-                    if missing is None:
-                        checked = await self._find_skipped(row, position, deadline)
-                        if isinstance(checked, ProjectionGap):
-                            gap, gap_release = checked, row.release
-                        elif checked:
-                            return
-                    needed = missing or 0
+            stored = await self._run(self._open_and_select(self._checkpoint.read))
+            row = await self._carry_over(stored)
+            if await self._has_reached(row, position, deadline):
+                return
+            gap = self._gap.error if self._gap else None
             remaining_s = deadline - time.monotonic()
             if remaining_s <= 0:
-                end = "" if needed else await self._explain_end(position)
-                if row is not None and is_replaced:
+                end = "" if self._needed else await self._explain_end(position)
+                if row is not None and row.history != self._history:
                     raise self._set_back_error(row, timeout_s, end)
                 delay = await self._explain_delay(row, position)
                 advice = f"{end} {delay}".strip() or "Check that it runs, or wait again."
@@ -85,25 +81,49 @@ class WaitCall(ProjectorCall):
                 ) from gap
             await self._origin.sleep(min(backoff.take(), remaining_s))
 
-    async def _read_started(self, erasures: ErasuresByType) -> CheckpointRow | None:
-        """Read the checkpoint. A name that goes back has yet to start, although it has a row."""
-        row = await self._checkpoint.read()
-        if row is None or goes_back(self._declared, row):
+    async def _carry_over(self, row: CheckpointRow | None) -> CheckpointRow | None:
+        """Return the row as it continues, or as stored if a worker may replace its history.
+
+        Raises the error of a stop that no release can get past.
+        """
+        declared = self._declared
+        if row is None or goes_back(declared, row):  # that name has yet to start
             return None
         # Another release may ignore these erasures, as 0.6.0 did, which recorded no digest.
-        if row.losses.codes and self._checks.is_current(row.release):
-            return replace(row, losses=add_erasures(self._declared, row, erasures))
-        return row
+        is_own = row.losses.codes and is_current(declared, row.release)
+        facts = StoreFacts(self._history, self._erasures if is_own else None)
+        current = carry_over(declared, row, facts)
+        if not isinstance(current, Stopped):
+            return current
+        if current.reason == "history" and follows_lifecycle(declared):
+            await self._origin.history()  # raises if the store was replaced during this call
+            if is_set_back(declared, row, self._history):
+                return row
+        raise current.error
 
-    async def _awaits_rebuild(self, row: CheckpointRow) -> bool:
-        """Whether the checkpoint is of a previous store, whose rows a worker may replace."""
-        if not follows_lifecycle(self._declared):
+    async def _has_reached(self, row: CheckpointRow | None, position: int, deadline: float) -> bool:
+        """Whether any release has projected all events up to `position` that this one handles."""
+        if self._gap and (row is None or row.release != self._gap.release):  # after a rebuild
+            self._gap = None
+        if row is None or row.history != self._history or row.awaits_rebuild:
             return False
-        with suppress(pyesdb.HistoryChanged):
-            self._checks.check_history(row, self._history)
+        if self._gap or row.position < self._needed:
             return False
-        await self._origin.history()  # raises if the store was replaced during this call
-        return is_set_back(self._declared, row, row.history)
+        missing = await self._find_first_missing(row.position, position)
+        self._needed = missing or 0
+        if missing is not None:
+            return False
+        if row.position > position:  # it may count events that the store has lost
+            await self._checks.check_head(self._origin, self._history, row.position)
+        upto = min(row.position, position)
+        end = max(deadline, time.monotonic() + GAP_CHECK_S)
+        checked = await self._checks.find_gap(
+            self._origin, row, 0, upto, lambda: time.monotonic() >= end
+        )
+        if isinstance(checked, Gap):
+            self._gap = checked
+            return False
+        return checked >= upto
 
     async def _explain_end(self, position: int) -> str:
         """Return a sentence if the store itself lacks the position, or else ""."""
@@ -130,21 +150,6 @@ class WaitCall(ProjectorCall):
             f"{self._name!r} was not rebuilt within {limit:g} s. {advice} {end}".strip()
         )
 
-    async def _find_skipped(
-        self, row: CheckpointRow, position: int, end: float
-    ) -> ProjectionGap | bool:
-        """Return the gap if an event was skipped, True if none was, or False after a timeout.
-
-        Raises HistoryChanged if the checkpoint counts events that the store has lost.
-        """
-        if row.position > position:
-            await self._checks.check_head(self._origin, self._history, row.position)
-        upto, end = min(row.position, position), max(end, time.monotonic() + GAP_CHECK_S)
-        checked = await self._checks.find_gap(
-            self._origin, row, upto, lambda: time.monotonic() >= end
-        )
-        return checked if isinstance(checked, ProjectionGap) else checked >= upto
-
     async def _explain_delay(self, row: CheckpointRow | None, position: int) -> str:
         if row is None:
             return (
@@ -157,10 +162,13 @@ class WaitCall(ProjectorCall):
             return f"Its last attempt has failed with {row.failure.error}"
         if row.owner.startswith(REBUILD_PREFIX) and row.losses.start:
             return f"A rebuild in batches has begun, and must reach position {row.losses.start}."
-        if must_rebuild(self._declared, row, self._history):
-            return row.losses.refusal or "Its rows are outdated, so a worker must rebuild them."
-        if changed := self._checks.find_changed_code(row):
-            return str(changed)
+        match judge(self._declared, row, StoreFacts(self._history, has_checked_release=True)):
+            case Rebuild():
+                return row.losses.refusal or "Its rows are outdated, so a worker must rebuild them."
+            case Stopped("code", error) | TryCode(error) if error:
+                return str(error)
+            case _:
+                pass
         if row.position >= position:
             return "Another release has run, and may have skipped events. Wait longer."
         return ""

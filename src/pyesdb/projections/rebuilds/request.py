@@ -4,7 +4,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import History, Release
+from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.projections.transactions.verdict import Gap
 
 OnProgress = Callable[[int, int], None]
 
@@ -25,8 +26,7 @@ class RebuildRequest:
     """Whether no operator has asked. The rebuild then runs only if it is still due."""
     replaced_history: History | None = None
     """The history that a restore with `replace` has ended."""
-    skipping_release: Release | None = None
-    """A release in the checkpoint that has skipped an event of this one."""
+    gap: Gap | None = None
 
     def __post_init__(self) -> None:
         for name, value in ("atomic", self.atomic), ("accept_loss", self.accept_loss):
