@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection
@@ -27,6 +27,8 @@ class ReleaseCluster(LocalCluster):
     """Whether the first node's directory may hold the database of a single server."""
     descriptors: int | None = None
     """A lower limit on the open files of each node."""
+    prefix: Sequence[str] = ()
+    """A command that runs each node."""
 
     def _start(self, cluster: Cluster) -> LocalNode:
         wrapper = ["env", f"PYTHONPATH={self.source}"]
@@ -34,18 +36,19 @@ class ReleaseCluster(LocalCluster):
             wrapper += ["prlimit", f"--nofile={self.descriptors}"]
         if self.takes_over and cluster.node == self.members[0].name:
             wrapper += ["sh", "-c", 'exec "$@" --take-over', "sh"]
-        return LocalNode(cluster, self.folder, wrapper)
+        return LocalNode(cluster, self.folder, [*wrapper, *self.prefix])
 
 
 @contextmanager
 def nodes(
-    folder: Path, source: Path = CURRENT, descriptors: int | None = None
+    folder: Path, source: Path = CURRENT, descriptors: int | None = None, prefix: Sequence[str] = ()
 ) -> Iterator[ReleaseCluster]:
     """Start three nodes. They are stopped after."""
     jetstream.check_installed()
     running = ReleaseCluster(folder / "data")
     running.source = source
     running.descriptors = descriptors
+    running.prefix = prefix
     try:
         running.start()
         yield running

@@ -88,6 +88,10 @@ class Ledger:
         if version + 1 < EVENTS_PER_ORDER:
             self._unfinished[tenant].append(stream)
 
+    def count_events(self, tenant: str) -> Mapping[str, int]:
+        """The number of stored events in each stream of a tenant."""
+        return self._events[tenant]
+
     def has_backlog(self, events: int = 1) -> bool:
         """Whether a handler is at least this many events behind. Raises if the workers stall."""
         if self.begun - self._handled >= events:

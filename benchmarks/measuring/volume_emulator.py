@@ -35,12 +35,13 @@ class Counts(NamedTuple):
     bytes: int
 
 
-def build(folder: Path) -> Path:
-    """Compile the library into `folder`, and return its path. Raises Missing."""
-    compiler, library = shutil.which("cc"), folder.resolve() / "volume_emulator.so"
+def build(folder: Path, source: Path = _SOURCE) -> Path:
+    """Compile a library for LD_PRELOAD into `folder`, and return its path. Raises Missing."""
+    compiler = shutil.which("cc")
+    library = folder.resolve() / f"{source.stem}.so"
     if sys.platform != "linux" or compiler is None:
         raise Missing(UNAVAILABLE)
-    command = [compiler, "-O2", "-shared", "-fPIC", "-o", library, _SOURCE, "-ldl", "-lpthread"]
+    command = [compiler, "-O2", "-shared", "-fPIC", "-o", library, source, "-ldl", "-lpthread"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         raise Missing(f"the emulator does not compile: {' '.join(done.stderr.split())[:300]}")

@@ -32,9 +32,11 @@ _COUNTING = Decider(initial=lambda: 0, evolve=lambda events, _: events + 1)
 Command = Callable[[str], Awaitable[Order]]
 
 
-async def _for_each[T](
+async def for_each[T](
     items: Iterator[T], call: Callable[[T], Awaitable[object]], tasks: int
 ) -> None:
+    """Call a function with each item, on several tasks."""
+
     async def repeat() -> None:
         for item in items:
             await call(item)
@@ -54,7 +56,7 @@ class Shop:
     async def create_stores(self) -> None:
         """Create the stores that an earlier run has not left."""
         missing = self._stores.keys() - set(await self._db.list_stores())
-        await _for_each(iter(sorted(missing)), self._db.create_store, _CREATORS)
+        await for_each(iter(sorted(missing)), self._db.create_store, _CREATORS)
 
     async def append(self, tenant: str) -> Order:
         """Append an event without a decision."""
@@ -77,10 +79,11 @@ class Shop:
     async def journey(self, tenant: str) -> Order:
         """Like `handle`, but first wait until the workers have caught up far enough."""
         async with self._gate:  # only one task polls
-            await self._wait_for_workers(BACKLOG_MAX)
+            await self.wait_for_workers(BACKLOG_MAX)
         return await self.handle(tenant)
 
-    async def _wait_for_workers(self, backlog: int) -> None:
+    async def wait_for_workers(self, backlog: int) -> None:
+        """Wait until each handler lacks fewer events than `backlog`."""
         while self.ledger.has_backlog(backlog):  # noqa: ASYNC110  (another process does the work)
             await asyncio.sleep(POLL_S)
 
@@ -95,9 +98,9 @@ class Shop:
             while time.perf_counter() < start + seconds or self.ledger.begun == before:
                 yield random.choice(self._tenants)
 
-        await _for_each(pick() if seconds else iter(self._tenants), command, TASKS)
+        await for_each(pick() if seconds else iter(self._tenants), command, TASKS)
         if command == self.journey:
-            await self._wait_for_workers(1)
+            await self.wait_for_workers(1)
         return self.ledger.begun - before, time.perf_counter() - start
 
 

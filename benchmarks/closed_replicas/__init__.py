@@ -1,0 +1,1 @@
+"""What a cluster costs whose stores close between their commands, beside the latest release."""
