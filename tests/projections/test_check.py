@@ -9,6 +9,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import CheckResult, HandlerFailed, RebuildRefused, RowDifference
+from pyesdb.projections.owned import comparison
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import (
     DATABASES,
@@ -146,6 +147,52 @@ def test_a_tree_without_a_stable_key_is_compared(kit: Kit) -> None:
     assert check(kit, projection).ok
     kit.change("UPDATE orders SET up = NULL WHERE id = 3")
     assert not check(kit, projection).ok
+
+
+RANDOM = "CAST(random() AS TEXT)"
+
+
+@DATABASES
+@pytest.mark.parametrize(
+    "key", ["id SERIAL PRIMARY KEY", f"id TEXT PRIMARY KEY DEFAULT ({RANDOM})"]
+)
+def test_a_primary_key_that_each_replay_changes_is_left_out(kit: Kit, key: str) -> None:
+    kind = "TEXT" if "TEXT" in key else "INTEGER"
+    create(
+        kit,
+        f"CREATE TABLE orders ({key}, shop TEXT, name TEXT UNIQUE, n INTEGER)",
+        f"CREATE TABLE details (order_id {kind} PRIMARY KEY REFERENCES orders, n INTEGER)",
+    )
+    projection = declare(
+        kit,
+        "INSERT INTO orders (shop, name, n) VALUES (:shop, :id, :n)",
+        "INSERT INTO details SELECT id, n FROM orders WHERE name = :id",
+    )
+    projection.owns("orders", store="shop")
+    projection.owns("details", store="order.shop")
+    place(kit, projection)
+    result = check(kit, projection)
+    assert (result.ok, result.unstable) == (True, ())
+    kit.change("UPDATE orders SET n = 9 WHERE name = 's/1'")
+    kit.change("UPDATE details SET n = 3 - n")
+    result = check(kit, projection)
+    assert (counts(result), result.unstable) == ((0, 0, 3), ())
+
+
+@DATABASES
+@pytest.mark.parametrize("key", ["", "id SERIAL PRIMARY KEY,"])
+def test_another_column_that_each_replay_changes_is_named(
+    kit: Kit, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(comparison, "PAGE_ROWS", 1)
+    create(kit, f"CREATE TABLE orders ({key} shop TEXT, token TEXT UNIQUE)")
+    token = f"CASE WHEN :n = 2 THEN {RANDOM} ELSE :id END"
+    projection = declare(kit, f"INSERT INTO orders (shop, token) VALUES (:shop, {token})")
+    projection.owns("orders", store="shop")
+    place(kit, projection)
+    result = check(kit, projection)
+    assert (counts(result), result.unstable) == ((1, 1, 0), ("orders.token",))
+    assert "Each replay gives orders.token other values" in result.describe()
 
 
 def test_a_handler_that_cannot_be_repeated_is_found(lite: Kit) -> None:

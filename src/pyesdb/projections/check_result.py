@@ -66,6 +66,8 @@ class CheckResult:
     """The first five differences of each table."""
     lacks_events: bool = False
     """Whether scavenged or redacted events may explain a difference."""
+    unstable: tuple[str, ...] = ()
+    """The columns that two replays have given different values, as "table.column"."""
 
     @property
     def ok(self) -> bool:
@@ -91,6 +93,11 @@ class CheckResult:
             lines.append(f"  {prefix}{example.describe()}")
         if count > len(self.examples):
             lines.append(f"  and {count - len(self.examples):,} more")
+        if self.unstable:
+            lines.append(
+                f"  Each replay gives {abridge(self.unstable)} other values. Take them from the "
+                "events, or list these columns in generated=."
+            )
         if self.lacks_events:
             lines.append(
                 "  Scavenged or redacted events may explain this. A rebuild lacks them too."

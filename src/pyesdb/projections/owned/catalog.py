@@ -67,6 +67,7 @@ class TableInfo(msgspec.Struct):
     """The primary key comes first."""
     foreign_keys: list[ForeignKey]
     """From and to this table."""
+    primary_key: tuple[str, ...] = ()
     is_home: bool = True
     """Whether it is in the checkpoints' schema."""
     obstacle: Obstacle | None = None
@@ -120,6 +121,8 @@ _KEY_COLUMNS = "(SELECT array_agg(indkey[i]) FROM generate_series(0, indnkeyatts
 _UNIQUE_KEYS = f"""(SELECT json_agg({_column_names(_KEY_COLUMNS, "indrelid")}
     ORDER BY indisprimary DESC, indexrelid)
 FROM pg_index WHERE indrelid = c.oid AND indisunique AND indpred IS NULL AND indexprs IS NULL)"""
+_PRIMARY_KEY = f"""(SELECT {_column_names(_KEY_COLUMNS, "indrelid")}
+FROM pg_index WHERE indrelid = c.oid AND indisprimary)"""
 _INDEXES = f"""(SELECT json_agg({_column_names(_KEY_COLUMNS, "indrelid")})
 FROM pg_index WHERE indrelid = c.oid AND indisvalid
 AND (indpred IS NULL OR right(pg_get_expr(indpred, indrelid), 12) = 'IS NOT NULL)'))"""
@@ -144,7 +147,7 @@ _POSTGRES = f"""
 SELECT place, CAST(json_build_object('relation', {_relation("c.oid")},
     'columns', coalesce({_COLUMNS}, '[]'), 'unique_keys', coalesce({_UNIQUE_KEYS}, '[]'),
     'foreign_keys', coalesce({_FOREIGN_KEYS}, '[]'), 'is_home', c.relnamespace = home,
-    'indexes', coalesce({_INDEXES}, '[]'),
+    'primary_key', coalesce({_PRIMARY_KEY}, '[]'), 'indexes', coalesce({_INDEXES}, '[]'),
     'deferred_triggers', coalesce({_DEFERRED_TRIGGERS}, '[]'),
     'obstacle', {_OBSTACLE}, 'is_partitioned', c.relkind = 'p') AS text)
 FROM (SELECT {HOME} AS home OFFSET 0) AS checkpoints,
@@ -239,6 +242,7 @@ class Catalog:
         info = TableInfo(relation, columns, unique_keys, foreign_keys, is_virtual=bool(is_virtual))
         info.collations = {column: order for _, is_unique, column, order in parts if is_unique}
         info.indexes = indexes
+        info.primary_key = keys[0]
         if is_virtual and _EXTERNAL_CONTENT.search(definition):
             info.obstacle = "content"
         return info

@@ -23,6 +23,8 @@ REAL_TOLERANCE = 1e-4
 """For PostgreSQL's `real`, which has only six digits."""
 COLUMNS_MAX = 550
 """The query needs three columns for each compared one, and PostgreSQL allows 1,664."""
+PAGE_ROWS = 1_000
+"""SQLite has no hash function, so this process reads the rows for a hash in pages."""
 _STORED = 0
 _REPLAYED = 1
 _MAY_COPY = "SELECT has_database_privilege(current_database(), 'TEMPORARY')"
@@ -163,11 +165,20 @@ class Comparison:
 
     async def hash_replayed(self) -> dict[str, int]:
         """After `compare`: return a hash of each column's replayed values, in any order."""
-        rows = await self._model.fetch_all(f"SELECT * FROM {self._copy} WHERE side = {_REPLAYED}")
-        return {
-            column.name: sum(hash(repr(row[index])) for row in rows)
-            for index, column in enumerate(self._key + self._others, start=1)
-        }
+        names = [column.name for column in self._key + self._others]
+        source = f"FROM {self._copy} WHERE side = {_REPLAYED}"
+        if not self._is_sqlite:
+            sums = [f"sum(hashtext(CAST(c{index} AS text)))" for index in range(len(names))]
+            row = await self._model.fetch(f"SELECT {', '.join([*sums, 'count(*)'])} {source}")
+            return dict(zip(names, row, strict=False))
+        hashes = dict.fromkeys(names, 0)
+        query = f"SELECT rowid, * {source} AND rowid > :after ORDER BY rowid LIMIT {PAGE_ROWS}"
+        after = 0
+        while rows := await self._model.fetch_all(query, after=after):
+            after = rows[-1][0]
+            for index, name in enumerate(names, start=2):
+                hashes[name] += sum(hash(repr(row[index])) for row in rows)
+        return hashes
 
     def _build_query(self) -> str:
         """Pair the rows by their key. Rows with the same key are numbered, and paired in order.
