@@ -7,7 +7,7 @@ Django refuses a commit or a rollback. Inside the caller's own `atomic` block, i
 
 import logging
 from collections.abc import Callable, Generator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from importlib import import_module
 from typing import Any
@@ -18,9 +18,7 @@ from pyesdb.projections.drivers import postgres, sqlite, statement_tables
 from pyesdb.projections.drivers.django_aliases import AliasWatch
 from pyesdb.projections.drivers.django_threads import shared_cache_turn
 from pyesdb.projections.drivers.library_model import LibraryModel
-from pyesdb.projections.drivers.tracing import trace_django
 from pyesdb.projections.read_models.interface import SQLITE, Row, has_class, iter_causes
-from pyesdb.projections.read_models.statement_trace import StatementTrace
 from pyesdb.projections.read_models.store_files import refuse_store_file
 
 log = logging.getLogger(__name__)
@@ -165,7 +163,7 @@ class DjangoModel(LibraryModel):
             if self.dialect is SQLITE:  # a reader may fail to upgrade its lock
                 await self.execute("ROLLBACK")
                 await self.execute("BEGIN IMMEDIATE")
-                stack.enter_context(self._connection.execute_wrapper(self._record_writes))
+            stack.enter_context(self._connection.execute_wrapper(self._on_statement))
         except self._db.OperationalError:
             await self.rollback()
             raise
@@ -233,13 +231,12 @@ class DjangoModel(LibraryModel):
             cursor.execute(*_to_django(statement, values))
             return cursor.fetchall()
 
-    def _record_writes(self, execute: Callable[..., object], statement: str, *rest: object) -> Any:
-        self._written_tables.update(statement_tables.find_written(statement))
+    def _on_statement(self, execute: Callable[..., object], statement: Any, *rest: object) -> Any:
+        if self._trace is not None:
+            self._trace.add(str(statement))
+        if self.dialect is SQLITE:
+            self._written_tables.update(statement_tables.find_written(statement))
         return execute(statement, *rest)
-
-    def trace_statements(self, trace: StatementTrace) -> AbstractContextManager[None]:
-        """See `ReadModel.trace_statements`."""
-        return trace_django(self._connection, trace)
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:
         """See `ReadModel.connection_error`."""

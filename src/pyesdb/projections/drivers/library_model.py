@@ -9,6 +9,7 @@ from pyesdb.projections.read_models.interface import (
     Write,
 )
 from pyesdb.projections.read_models.marker import WRITTEN_TABLES
+from pyesdb.projections.read_models.statement_trace import StatementTrace
 
 
 class LibraryModel(sqlite.FileModel):
@@ -24,6 +25,12 @@ class LibraryModel(sqlite.FileModel):
         self._key: int | None = None
         self._keepalives: dict[str, object] = {}
         """The settings of a PostgreSQL connection before it took the lock."""
+        self._trace: StatementTrace | None = None
+        """The subclass adds its statements."""
+
+    def set_trace(self, trace: StatementTrace | None) -> None:
+        """See `ReadModel.set_trace`."""
+        self._trace = trace
 
     async def lock(self, name: str, store: str) -> bool:
         """See `ReadModel.lock`."""
