@@ -368,7 +368,8 @@ def test_a_refusal_after_an_erasure_first_names_the_way_that_drops_the_values(
         club.work()
     [entry] = club.worker.behind("people")
     assert "may still have erased values" in entry.error
-    rebuild = entry.error.index("--rebuild people --store t-1 --accept-loss")
+    way = "correct them" if cause == "handler" else "--rebuild people --store t-1 --accept-loss"
+    rebuild = entry.error.index(way)
     assert rebuild < entry.error.index("by hand") < entry.error.index("--accept-loss people")
 
 
