@@ -10,7 +10,9 @@ import click
 import pytest
 
 import pyesdb
+from pyesdb import operations
 from pyesdb.cli.output import show
+from pyesdb.engine.node import reconcile, trash
 from pyesdb.engine.node.catalog.catalog import Catalog
 from pyesdb.projections import Projection
 from pyesdb.projections.checkpoints.checkpoint import History
@@ -18,6 +20,7 @@ from pyesdb.projections.checkpoints.fates import StoreAudit
 from pyesdb.worker import SomeStoresFailed
 from pyesdb.worker.projections import lifecycles, model_checks
 from pyesdb.worker.projections.runner import ProjectionRunner
+from tests.support.clock import Clock
 from tests.support.summaries import is_quiet
 from tests.support.waiting import until
 from tests.support.worker.harness import Harness, result_of
@@ -114,6 +117,77 @@ def test_the_rows_of_other_departures_stay(local: Harness, way: str, fate: str |
     leave(local, "t-a", way)
     assert list_fates(work(worker)).get("t-a") == fate
     assert list_customers(local, "t-a") == ["ada"]
+
+
+def expire(rig: Harness, store_id: str) -> None:
+    """Remove a store, and let its time in the trash end."""
+    rig.db.update_store(store_id, trash_keep=0)
+    rig.db.remove_store(store_id)
+    with pyesdb.open(rig.path):  # each open expires the trash
+        assert not rig.db.trash()
+
+
+def test_a_running_worker_deletes_the_rows_after_an_expiry(rig: Harness) -> None:
+    worker = start(rig, "t-a", "t-b", "t-c")
+    expire(rig, "t-a")
+    assert list_fates(worker) == {"t-a": "expired"}
+    with rig.running(worker):
+        rig.until(lambda: not list_customers(rig, "t-a"))
+        expire(rig, "t-b")
+        rig.until(lambda: not list_customers(rig, "t-b"))
+    assert (list_customers(rig, "t-c"), list_fates(worker)) == (["ada"], {})
+
+
+@pytest.mark.parametrize("successor", ["new", "restored"])
+def test_the_id_of_an_expired_store_gets_its_next_stores_rows(
+    local: Harness, successor: str
+) -> None:
+    worker = start(local, "t-a")
+    local.db.backup_store("t-a", backup := local.folder / "backup")
+    expire(local, "t-a")
+    if successor == "restored":
+        work(worker)
+        local.db.restore_backup(backup)
+    join(local, "t-a", "bob")
+    work(worker)
+    assert list_customers(local, "t-a") == (["bob"] if successor == "new" else ["ada", "bob"])
+
+
+@pytest.mark.parametrize("reason", ["scavenged", "version 7", "unsealed", "manual"])
+def test_some_expired_stores_keep_their_rows(
+    local: Harness, reason: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker = start(local, "t-a", way="manual" if reason == "manual" else "owns")
+    if reason == "scavenged":
+        local.db.store("t-a").delete_stream("ada")
+        assert local.db.store("t-a").scavenge().events == 1
+    elif reason == "version 7":
+        monkeypatch.setattr(trash, "DROPS_ROWS_SINCE", trash.DROPS_ROWS_SINCE + 1)
+    elif reason == "unsealed":
+        monkeypatch.setattr(reconcile, "_seal", lambda *_: None)
+    expire(local, "t-a")
+    assert (list_fates(work(worker)), list_customers(local, "t-a")) == ({"t-a": "expired"}, ["ada"])
+
+
+def test_the_expiry_of_a_replaced_store_deletes_no_rows(local: Harness, clock: Clock) -> None:
+    worker = start(local, "t-a")
+    local.db.backup_store("t-a", backup := local.folder / "backup")
+    local.db.restore_backup(backup, replace=True, frozen=True)
+    clock.move(days=2)
+    with pyesdb.open(local.path):
+        assert not local.db.trash()
+    work(worker)
+    assert list_customers(local, "t-a") == ["ada"]
+
+
+def test_an_expired_store_keeps_its_backup_files(local: Harness) -> None:
+    start(local, "t-a")
+    folder = local.folder / "backups"
+    operations.back_up(local.db, folder, keep=1)
+    expire(local, "t-a")
+    for _ in range(3):
+        operations.back_up(local.db, folder, keep=1)
+    assert len(operations.backups_in(folder, "t-a")) == 1
 
 
 @pytest.mark.parametrize("other", ["empty", "purged"])

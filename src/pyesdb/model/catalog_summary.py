@@ -31,6 +31,8 @@ class CatalogSummary(msgspec.Struct, frozen=True):
     """The settings of each template, by name."""
     erased: dict[str, tuple[int, ...]] = {}
     """The incarnations that were erased with `purge=True`, listed under each id that they had."""
+    expired: dict[str, tuple[int, ...]] = {}
+    """Likewise, the expired incarnations whose rows a worker deletes. Their backups stay."""
 
 
 def has_expiry(tokens: Iterable[TokenDigest] | None) -> bool:

@@ -116,4 +116,4 @@ class Leftover:
     expired one without them. It is unknown if this database has no record of its end, or if it was
     recovered under another id."""
     error: str | None = None
-    """Why the rows of a purged store could not be deleted."""
+    """Why the rows of a purged or expired store could not be deleted."""

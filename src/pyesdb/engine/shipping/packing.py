@@ -124,7 +124,8 @@ class PackWriter:
             summary, stored = summarize(self._node), self._view.index.catalog
             # Keep the bucket's flag, because a rebuilt catalog forgets that tokens existed.
             guarded = summary.guarded or (stored is not None and stored.summary.guarded)
-            self._catalog = CatalogState(position, replace(summary, guarded=guarded, erased={}))
+            summary = replace(summary, guarded=guarded, erased={}, expired={})
+            self._catalog = CatalogState(position, summary)
         state = self._node.catalog.shipping
         lineage = replace(state.lineage, formers=tuple(f.folder for f in state.formers.values()))
         if lineage.finished > self.position:  # the last restored stores are not shipped yet

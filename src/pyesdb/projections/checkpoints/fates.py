@@ -35,6 +35,8 @@ class _Store:
     fate: Fate = "live"
     is_purging: bool = False
     """An old audit log records a purge only in StoreRemoved."""
+    drops_rows: bool = False
+    """Whether it was purged, or its expiry lets workers delete its rows."""
 
 
 class StoreAudit:
@@ -71,16 +73,25 @@ class StoreAudit:
             store.fate = "unknown" if "as" in data else "live"
         elif kind == "StoreErased":
             store.fate = "purged" if data.get("purged") or store.is_purging else "expired"
+            store.drops_rows = store.fate == "purged" or bool(data.get("drops_rows"))
 
     @property
-    def has_purge(self) -> bool:
-        """Whether any store of this id was purged."""
-        return any(store.fate == "purged" for store in self._stores.values())
+    def drops_any_rows(self) -> bool:
+        """Whether `drops_rows` may be true for any history."""
+        return any(store.drops_rows for store in self._stores.values())
+
+    def drops_rows(self, history: History) -> bool:
+        """Whether a worker deletes the rows of a checkpoint with this history."""
+        is_erased = self.find_fate(history) in ("purged", "expired")
+        return is_erased and self._list_stores(history)[-1].drops_rows
+
+    def _list_stores(self, history: History) -> list[_Store]:
+        key = _from_history(history)
+        return [store for store in self._stores.values() if key in {store.key, *store.continues}]
 
     def find_fate(self, history: History) -> Fate:
         """Return the fate of a checkpoint with this history."""
-        key = _from_history(history)
-        fates: list[Fate] = [s.fate for s in self._stores.values() if key in {s.key, *s.continues}]
+        fates: list[Fate] = [store.fate for store in self._list_stores(history)]
         if "live" in fates:
             return "live"
         if "trash" in fates:

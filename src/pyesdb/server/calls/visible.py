@@ -95,7 +95,10 @@ def _summarize_catalog(node: Node, identity: Identity) -> CatalogSummary:
     """Return the catalog summary without tokens and without stores that the client may not see."""
     purged = node.catalog.purged_by_id()
     erased = {store_id: purged[store_id] for store_id in filter(identity.may_see, purged)}
-    return CatalogSummary(node.catalog.is_guarded(), None, _list_templates(node, identity), erased)
+    disposable = node.catalog.disposable_by_id()
+    expired = {store_id: disposable[store_id] for store_id in filter(identity.may_see, disposable)}
+    templates = _list_templates(node, identity)
+    return CatalogSummary(node.catalog.is_guarded(), None, templates, erased, expired)
 
 
 def _read_audit_page(node: Node, identity: Identity, request: a.Audit) -> Page:

@@ -41,7 +41,9 @@ def summarize(node: Node) -> CatalogSummary:
         )
         for token in sorted(node.catalog.tokens(), key=lambda token: token.name)
     )
-    return CatalogSummary(node.catalog.is_guarded(), tokens, templates, node.catalog.purged_by_id())
+    purged = node.catalog.purged_by_id()
+    expired = node.catalog.disposable_by_id()
+    return CatalogSummary(node.catalog.is_guarded(), tokens, templates, purged, expired)
 
 
 def restore_missing(node: Node, request: RestoreCatalog) -> None:

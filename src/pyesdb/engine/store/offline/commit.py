@@ -75,6 +75,11 @@ def last_state(path: Path, keys: Keys | None) -> State:
         return load_last_state(reader.all)
 
 
+def is_sealed(path: Path, keys: Keys | None) -> bool:
+    """Whether a closed file has its store's seal, after which no event changes."""
+    return bool(_read_identity(path, keys).get("sealed"))
+
+
 def read_last_close(path: Path) -> End:
     """Read the last `Close` from a replica whose file is not open."""
     return parse_last_close(_read_identity(path, None))
