@@ -465,3 +465,57 @@ def test_a_refused_forget_fails_the_command(local: Harness, command: Command) ->
     local.db.remove_store("t-a", purge=True)
     result = command(worker, "--forget", "customers", "--yes")
     assert (result.code != 0, "table notes" in result.err) == (True, True)
+
+
+# -- the id of a store in the trash
+
+
+@pytest.mark.parametrize("way", ["create", "copy"])
+def test_a_new_tenant_gets_the_id_only_after_an_erasure(rig: Harness, way: str) -> None:
+    def create() -> None:
+        if way == "copy":
+            rig.db.copy_store("model", "t-a")
+        join(rig, "t-a", "bob")
+
+    rig.db.create_store("model")
+    worker = start(rig, "t-a")
+    rig.db.remove_store("t-a")
+    with pytest.raises(pyesdb.ConflictError, match=r"store recover.*store erase"):
+        create()
+    work(worker)
+    assert list_customers(rig, "t-a") == ["ada"]
+    rig.db.erase_from_trash("t-a")
+    create()
+    work(worker)
+    assert list_customers(rig, "t-a") == ["bob"]
+
+
+@pytest.mark.parametrize("way", ["recover", "restore", "copy", "selective copy"])
+def test_a_removed_tenant_may_return_under_its_id(local: Harness, way: str) -> None:
+    db = local.db
+    start(local, "t-a")
+    db.backup_store("t-a", backup := local.folder / "backup")
+    db.copy_store("t-a", "spare", select=None if way == "copy" else pyesdb.select.stream("ada"))
+    db.remove_store("t-a")
+    if way == "recover":
+        db.recover_store("t-a")
+    elif way == "restore":
+        db.restore_backup(backup)
+    else:
+        db.copy_store("spare", "t-a")
+    assert db.create_store("t-a", exist_ok=True).version("ada") == 0
+
+
+def test_an_id_that_no_projection_covers_is_free_at_once(local: Harness) -> None:
+    worker = local.worker(tags=["paid"])
+    worker.projection(declare_customers(local), into=local.into("all"))
+    tags = {"t-paid": ["paid"], "t-free": [], "other": ["paid"]}
+    for store_id in tags:
+        local.db.create_store(store_id, tags=tags[store_id])
+    work(worker)
+    for store_id in tags:
+        local.db.remove_store(store_id)
+    local.db.create_store("t-free")
+    local.db.create_store("other")
+    with pytest.raises(pyesdb.ConflictError, match="in the trash"):
+        local.db.create_store("t-paid")
