@@ -8,6 +8,7 @@ from pyesdb.projections import Projection, ProjectionSuperseded
 from tests.support.waiting import equals, reaches
 from tests.support.worker.deploys import check_replacing_a_consumer
 from tests.support.worker.harness import Harness, counted, result_of
+from tests.support.worker.tenants import reuse_id
 
 
 def test_a_consumer_replaces_the_consumer_of_a_running_worker(rig: Harness) -> None:
@@ -72,7 +73,7 @@ def test_a_rebuild_can_target_one_store_and_reports_stores_that_no_longer_exist(
     result_of(for_all.run_until_idle())
     for store_id in "t-1", "t-gone":
         rig.db.remove_store(store_id)
-    rig.db.create_store("t-1").append("s", [NewEvent("E"), NewEvent("E")])
+    reuse_id(rig, "t-1").append("s", [NewEvent("E"), NewEvent("E")])
     rig.db.store("t-10").append("s", NewEvent("E"))
 
     assert result_of(worker.rebuild("counts", store_id="t-1")) == []

@@ -142,7 +142,7 @@ def test_a_node_that_divides_no_feeds_is_left_out(shop: Shop) -> None:
 
 def test_a_feed_ends_if_an_id_is_reused_or_a_node_is_silent(shop: Shop) -> None:
     assert shop.open_feed()
-    shop.db.remove_store("t-0")
+    shop.db.remove_store("t-0", purge=True)
     shop.create("t-0")
     until(lambda: shop.pull() is None)
     assert shop.open_feed() == sorted(shop.homes)

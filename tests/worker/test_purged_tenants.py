@@ -12,6 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import operations
 from pyesdb.cli.output import show
+from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile, trash
 from pyesdb.engine.node.catalog.catalog import Catalog
 from pyesdb.projections import Projection
@@ -30,6 +31,7 @@ from tests.support.worker.tenants import (
     join,
     list_customers,
     new_worker,
+    reuse_id,
     work,
 )
 
@@ -123,8 +125,8 @@ def expire(rig: Harness, store_id: str) -> None:
     """Remove a store, and let its time in the trash end."""
     rig.db.update_store(store_id, trash_keep=0)
     rig.db.remove_store(store_id)
-    with pyesdb.open(rig.path):  # each open expires the trash
-        assert not rig.db.trash()
+    node_of(rig.db).expire_trash()
+    assert not rig.db.trash()
 
 
 def test_a_running_worker_deletes_the_rows_after_an_expiry(rig: Harness) -> None:
@@ -174,8 +176,8 @@ def test_the_expiry_of_a_replaced_store_deletes_no_rows(local: Harness, clock: C
     local.db.backup_store("t-a", backup := local.folder / "backup")
     local.db.restore_backup(backup, replace=True, frozen=True)
     clock.move(days=2)
-    with pyesdb.open(local.path):
-        assert not local.db.trash()
+    node_of(local.db).expire_trash()
+    assert not local.db.trash()
     work(worker)
     assert list_customers(local, "t-a") == ["ada"]
 
@@ -238,6 +240,7 @@ def test_a_new_tenant_with_a_purged_id_has_only_its_own_rows(
 def test_a_new_tenant_waits_while_its_predecessor_is_in_the_trash(local: Harness) -> None:
     worker = start(local, "t-a")
     local.db.remove_store("t-a")
+    reuse_id(local, "t-a")
     join(local, "t-a", "bob")
     with pytest.raises(pyesdb.HistoryChanged):
         work(worker)
@@ -510,8 +513,8 @@ def test_an_id_that_no_projection_covers_is_free_at_once(local: Harness) -> None
     worker = local.worker(tags=["paid"])
     worker.projection(declare_customers(local), into=local.into("all"))
     tags = {"t-paid": ["paid"], "t-free": [], "other": ["paid"]}
-    for store_id in tags:
-        local.db.create_store(store_id, tags=tags[store_id])
+    for store_id, names in tags.items():
+        local.db.create_store(store_id, tags=names)
     work(worker)
     for store_id in tags:
         local.db.remove_store(store_id)

@@ -17,6 +17,7 @@ from tests.support.worker.tenants import (
     join,
     list_customers,
     new_worker,
+    reuse_id,
     work,
 )
 
@@ -106,7 +107,7 @@ def test_an_erasure_that_was_rebuilt_does_not_prevent_a_later_set_back(local: Ha
 def test_a_store_that_had_the_id_for_a_moment_does_not_prevent_the_rebuild(local: Harness) -> None:
     worker, backup = start(local)
     local.db.remove_store("t-a")
-    intruder = local.db.create_store("t-a").info().incarnation
+    intruder = reuse_id(local, "t-a").info().incarnation
     local.db.remove_store("t-a")
     local.db.erase_from_trash("t-a", incarnation=intruder)
     local.db.recover_store("t-a")
@@ -118,6 +119,7 @@ def test_a_store_that_had_the_id_for_a_moment_does_not_prevent_the_rebuild(local
 def test_a_replaced_new_tenant_leaves_the_rows_of_its_predecessor(local: Harness) -> None:
     worker, _ = start(local)
     local.db.remove_store("t-a")
+    reuse_id(local, "t-a")
     join(local, "t-a", "cy")
     local.db.backup_store("t-a", backup := local.folder / "new.backup")
     local.db.restore_backup(backup, replace=True)

@@ -3,8 +3,10 @@
 import sqlite3
 from contextlib import closing
 from typing import Any
+from unittest.mock import patch
 
 from pyesdb import NewEvent
+from pyesdb.engine.node.lifecycle import stores
 from pyesdb.projections import AsyncProjection, Projection
 from tests.support.worker.harness import Harness, result_of
 
@@ -37,6 +39,12 @@ def join(rig: Harness, store_id: str, *names: str) -> None:
     store = rig.db.create_store(store_id, exist_ok=True)
     for name in names:
         store.append(name, NewEvent("Joined"))
+
+
+def reuse_id(rig: Harness, store_id: str) -> Any:
+    """Create a store whose id is in the trash, which a server of 0.7.0 always allows."""
+    with patch.object(stores, "check_no_former_rows"):
+        return rig.db.create_store(store_id)
 
 
 def work(worker: Any) -> Any:
