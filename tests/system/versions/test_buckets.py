@@ -22,7 +22,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.clock import Clock
 from tests.support.golden.look import HERE
-from tests.support.versions.fixtures import LATEST, Start
+from tests.support.versions.fixtures import LATEST, Raised, Start
 
 WORK = Path("/proc/self/cwd")
 """The directories have recorded the URL of their bucket, which must not name a real folder."""
@@ -159,7 +159,7 @@ with open(':memory:') as target:
 """
 
 
-def test_the_latest_release_restores_a_bucket_that_the_current_code_has_continued(
+def test_the_current_code_continues_a_bucket_which_the_latest_release_then_refuses(
     start: Start, data_dir: Path, tmp_path: Path
 ) -> None:
     url = (tmp_path / "bucket").as_uri()
@@ -174,6 +174,6 @@ def test_the_latest_release_restores_a_bucket_that_the_current_code_has_continue
         for step in shipper.ship, shipper.fold:
             step()
             assert restore(url) == texts
-            released(RESTORE)
-            assert released("restored") == texts
+            with pytest.raises(Raised, match="NewerFormat"):
+                released(RESTORE)
     assert not any(window.gaps for window in operations.backup_windows(url))

@@ -28,7 +28,7 @@ from tests.support.versions.fixtures import (
 
 pytestmark = pytest.mark.slow
 
-OLD_FORMAT = 6
+OLD_FORMAT = 7
 APPEND = "db.store().append('s', NewEvent('E')).version"
 
 
@@ -49,22 +49,26 @@ def files(data_dir: Path) -> dict[Path, bytes]:
     return {p: p.read_bytes() for p in paths if p.suffix != ".lock" and p.name != "store.db-shm"}
 
 
-def test_the_latest_release_shares_a_directory_with_the_current_code(
+def test_the_latest_release_prevents_the_upgrade_while_it_runs_and_refuses_its_result(
     start: Start, data_dir: Path
 ) -> None:
-    """Both write the same format."""
     released = start(LATEST)
     released(f"db = open({str(data_dir)!r}, durability='os')")
     assert released(APPEND) == 0
+    with pytest.raises(pyesdb.DatabaseLocked, match="Nothing was changed"):
+        pyesdb.open(data_dir)
+    with pyesdb.open(data_dir, read_only=True) as db:
+        assert released(APPEND) == db.store().version("s") == 1
+    released("db.close()")
     with pyesdb.open(data_dir, durability="os") as db:
-        assert db.store().append("s", pyesdb.NewEvent("E")).version == 1
-        assert released(APPEND) == 2
-        released("db.create_store('released').append('s', NewEvent('E'))")
-        db.create_store("today").append("s", pyesdb.NewEvent("E"))
-        assert released("db.store('today').version('s')") == db.store("released").version("s") == 0
-        released("db.close()")
+        assert db.store().append("s", pyesdb.NewEvent("E")).version == 2
         assert db.store().verify().problems == ()
         assert verify_catalog(db).problems == ()
+    before = files(data_dir)
+    for is_read_only in False, True:
+        with pytest.raises(Raised, match="NewerFormat"):
+            released(f"open({str(data_dir)!r}, read_only={is_read_only})")
+    assert files(data_dir) == before
 
 
 @pytest.mark.usefixtures("old_directory")
