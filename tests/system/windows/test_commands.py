@@ -14,8 +14,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, encryption
 from pyesdb.cli import exits
+from pyesdb.model.time_zones import find_time_zone
 from pyesdb.platform import IS_WINDOWS
-from pyesdb.server.console.visit import find_time_zone
 from tests.support.waiting import equals, until
 from tests.support.windows.processes import (
     PYESDB,

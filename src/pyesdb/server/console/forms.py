@@ -10,9 +10,10 @@ from uuid import UUID
 
 from pyesdb.model.calls.administration import DescribeStore
 from pyesdb.model.errors import AccessDenied, ConflictError, RequestError
+from pyesdb.model.time_zones import find_time_zone
 from pyesdb.server.access.tokens import check_browser
 from pyesdb.server.console.routes import ActionForm, ActionResult, Form, View
-from pyesdb.server.console.visit import ZONE_FIELD, Visit, find_time_zone
+from pyesdb.server.console.visit import ZONE_FIELD, Visit
 from pyesdb.server.gateway.bodies import iter_body_parts, read_body
 
 SMALL_FORM_BYTES = 16 << 10
