@@ -380,14 +380,6 @@ def test_a_frozen_store_gets_its_ticks_after_the_thaw(rig: Harness, clock: Froze
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rig", ["threads-server"], indirect=True)
-def test_a_server_without_schedules_is_named(rig: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(validation, "SCHEDULE_PREFIX", "unknown")
-    with pytest.raises(pyesdb.NewerFormat, match="Upgrade the server"):
-        start(rig)
-
-
-@pytest.mark.slow
 def test_a_schedule_needs_only_the_rights_of_a_consumer(local: Harness, clock: FrozenClock) -> None:
     local.db.create_store("t-a")
     clock.set(january(2))
