@@ -26,7 +26,7 @@ from pyesdb.model.versions import ANY
 
 HERE = Path(__file__).parent
 UNRELEASED: list[int] = [8]
-"""A format that may still change. Its last change writes its fixture, and empties this list."""
+"""A format that may still change. Its release writes its fixture, and empties this list."""
 STREAMS = ("order-1", "order-2", "order-3", "gone", "never-again", "log", "$events", "never")
 FEED = (900).to_bytes(16)
 """The consumer that holds events of the subscription `fed`."""

@@ -26,7 +26,7 @@ ROOT = Path(__file__).parents[3]
 TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
 LATEST = "cfd47bee1"
-"""Version 0.7.0."""
+"""Version 0.7.0. It writes format 7, and refuses a directory that the current code has written."""
 _UNPACKED = (
     "src", "docs", "examples", "README.md", "pyproject.toml", "tests/__init__.py", "tests/support",
 )  # fmt: skip

@@ -183,7 +183,7 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed) -> None:
             decide_through_every_node(cluster, f"step-{number}-a")
             read_through_every_node(cluster, f"step-{number}-a")
             wait_for_appends(writer)
-        assert cluster.machine() == before
+        assert cluster.machine() == before < MACHINE_VERSION
         cluster.wait_for("upgrade")
         assert cluster.machine() == MACHINE_VERSION
         cluster.write("upgraded")
