@@ -8,9 +8,12 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.client import connection
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.store import expiry
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.calls import quotas
+from pyesdb.server.calls import history, quotas
+from pyesdb.wire import messages as m
 from tests.support.cluster.nodes import Nodes
 from tests.support.server import tools
 from tests.support.waiting import reaches, until
@@ -73,3 +76,58 @@ def test_a_healthy_store_is_found_written_and_read_meanwhile(
 
     with tools.serving(local, authenticate=lambda _: Identity("test")) as server:
         asyncio.run(run(server))
+
+
+@pytest.mark.parametrize("kind", ["expiry", "history"])
+def test_a_read_that_waits_briefly_for_a_sleeping_store_delays_no_other_store(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    """It must hide the store's expired events, or check that the store has the client's events."""
+    local, node = nodes.databases[0], node_of(nodes.databases[0])
+    others = [f"other-{number}" for number in range(COUNT)]
+    for store_id in others:
+        local.create_store(store_id).append("s", NewEvent("E"))
+    all_periods: list[Any] = [node_of(database).periods for database in nodes.databases]
+    with monkeypatch.context() as patch:
+        for periods in all_periods:
+            patch.setattr(periods, "awake_max", 0)
+        until(lambda: not any(periods.with_streams() for periods in all_periods))
+    local.create_store("healthy").append("s", NewEvent("E"))
+    monkeypatch.setattr(expiry, "READ_WAIT_S", 100.0)
+    monkeypatch.setattr(history, "CATCH_UP_S", 100.0)
+    submit_step = expiry._submit_step  # the store's own timeout would end the wait earlier
+    monkeypatch.setattr(expiry, "_submit_step", lambda *step: submit_step(*step[:2], 100.0))
+    catalog: Any = node.system.queue
+
+    def mark_for(self: Any, _: m.Welcome) -> m.Mark | None:
+        return m.Mark(2, 0, b"") if kind == "history" and self.store_id in others else None
+
+    async def run(server: Any) -> list[Any]:
+        async with pyesdb.open_async(server.url(), timeout=100) as db:
+            handles = [db.store(store_id) for store_id in others]
+            for handle in handles:
+                await handle.version("s")
+                if kind == "expiry":
+                    local.update_store(handle.id, max_age=0.001)
+            with monkeypatch.context() as patch:
+                patch.setattr(catalog, "_build_batch", lambda: None)
+                patch.setattr(connection.StoreHistory, "mark_for", mark_for)
+                for store_id in others:
+                    node.runtime(store_id).expiry.valid_until = 0.0  # as after a pause
+                reads = [handle.read("s", consistency="local") for handle in handles]
+                waiting = [asyncio.ensure_future(read.to_list()) for read in reads]
+                await asyncio.to_thread(until, lambda: reaches(count_calls(server), COUNT))
+                healthy = db.store("healthy")
+                await healthy.append("s", NewEvent("E"))
+                assert len(await healthy.read_all().to_list()) == 2
+                await healthy.delete_stream("s")
+                assert [task for task in waiting if task.done()] == []
+            catalog.follow()
+            return await asyncio.gather(*waiting, return_exceptions=True)
+
+    with tools.serving(local, authenticate=lambda _: Identity("test")) as server:
+        results = asyncio.run(run(server))
+    if kind == "expiry":
+        assert results == [[]] * COUNT
+    else:
+        assert {type(result) for result in results} == {pyesdb.HistoryChanged}

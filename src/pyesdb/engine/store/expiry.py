@@ -137,11 +137,17 @@ class Expiry:
             self._hide_expired(inf)
             self._renew()
 
+    def is_needed_before_read(self) -> bool:
+        """Whether the store has a `max_age`, and no recent check is still valid."""
+        if time.monotonic() <= self.valid_until:
+            return False
+        return self._store.peek(self.detect_limit, is_brief=True)
+
     def check_before_read(self, timeout_s: float | None = None) -> None:
         """Like `check`, unless a recent check is still valid. Uses up to half of the timeout."""
-        store = self._store
-        if time.monotonic() <= self.valid_until or not store.peek(self.detect_limit, is_brief=True):
+        if not self.is_needed_before_read():
             return
+        store = self._store
         wait_s = min(READ_WAIT_S, (store.config.timeout if timeout_s is None else timeout_s) / 2)
         try:
             self._hide_expired(time.monotonic() + wait_s)

@@ -46,7 +46,10 @@ class HistoryCheck:
         else:
             self._waiting[key] = [call]
             check = partial(self._check, call, key, message.mark)
-            call.client.put_lookup(message.store, call.client.share.blocking.put, check)
+            client = call.client
+            is_asleep = client.is_store_asleep(message.incarnation)
+            queue = client.share.brief_waits if is_asleep else client.share.blocking
+            client.put_lookup(message.store, queue.put, check)
         return True
 
     def _check(self, call: ClientCall, key: _Key, mark: m.Mark) -> None:
