@@ -54,6 +54,7 @@ def write(nodes: Nodes, store_id: str) -> None:
 def drop_runtime(node: Node) -> None:
     def has_ended() -> bool:
         node.open_stores.close_idle(time.monotonic() + 3600)
+        node.reconciler.drop_idle_runtimes(time.monotonic() + 3600)
         gc.collect()
         return node.running("shop") is None
 

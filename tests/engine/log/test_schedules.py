@@ -16,7 +16,7 @@ from pyesdb.model.errors import OutcomeUnknown, PyesdbError
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.versions import ANY
 from tests.support.options import chosen
-from tests.support.replicated.members import FAULTS, SECOND, Call, Cluster
+from tests.support.replicated.members import FAULTS, SECOND, Call, Cluster, Member
 
 QUICK, SLOW = 20, 250
 """Schedules of one test: each has a seed of its own."""
@@ -70,17 +70,55 @@ def something_else(cluster: Cluster, made: list[Made]) -> None:
             again.calls.append(member.post(copy))
 
 
-def run(folder: Path, seed: int) -> None:
+def disturb_waiting(cluster: Cluster, member: Member) -> None:
+    """A new home, a read, a crash, a power cut, or damage to a file of waiting entries."""
+    random, file = cluster.random, member.waiting_file
+    content = file.read_bytes() if file.exists() else b""
+    place = random.randrange(len(content) + 1)
+    match random.randrange(12):
+        case 0:
+            member.is_home = not member.is_home
+        case 1:
+            member.proposer.apply_waiting()
+        case 2:
+            on_disk = member.progress_on_disk()
+            member.crash()
+            member.start_closed()
+            assert member.proposer.follower.received.entry == on_disk.entry
+        case 3 if content:
+            file.write_bytes(content[:place])
+        case 4 if content:
+            file.write_bytes(content[:place] + b"\xfe" + content[place + 1 :])
+        case 5:
+            file.unlink(missing_ok=True)
+        case 6 if content:  # the power fails after the entries were applied, and the file returns
+            member.proposer.apply_waiting()
+            member.crash()
+            file.write_bytes(content[:place])
+            member.crash()
+            member.start_closed()
+
+
+def run(folder: Path, seed: int) -> int:
+    """Return how often a member had waiting entries."""
     cluster = Cluster(folder, seed, FAULTS[seed % len(FAULTS)])
     random = cluster.random
     made: list[Made] = []
+    waits = 0
+    for member in cluster.members[1:]:
+        member.is_home = seed % 2 == 0
     for number in range(1, 40):
         cluster.now += random.randrange(SECOND)
         if random.random() < 0.2:
             something_else(cluster, made)
+        homes = [member for member in cluster.members if member.is_home]
+        if len(homes) < len(cluster.members):
+            disturb_waiting(cluster, random.choice(cluster.members))
+            random.choice(cluster.members).rest()
+            waits += sum(member.waiting_file.exists() for member in cluster.members)
         new = command(random, number)
         before = acknowledged(made)
-        posted = random.choice(cluster.members).post(new)
+        posted = random.choice(homes * 8 + cluster.members).post(new)
         made.append(Made(new.appends[0].events[0][1], [posted], before))
         for _ in range(random.randrange(12)):
             cluster.log.step()
@@ -90,13 +128,19 @@ def run(folder: Path, seed: int) -> None:
     cluster.now += EXPIRES_US + SECOND  # ends every doubt
     cluster.follow()
     cluster.log.settle()
+    for member in cluster.members:
+        member.is_home = True
+        member.proposer.apply_waiting()
+    cluster.log.settle()
     check(cluster, made)
     cluster.close()
+    return waits
 
 
 def check(cluster: Cluster, made: list[Made]) -> None:
     assert {member.chain() for member in cluster.members} == {cluster.members[0].chain()}
     assert cluster.members[0].chain()[0] == cluster.log.last
+    assert not any(member.waiting_file.exists() for member in cluster.members)
     stored = cluster.members[0].events()
     assert all(member.events() == stored for member in cluster.members)
     assert all(len(call.answers) == 1 for member in cluster.members for call in member.calls)
@@ -141,11 +185,13 @@ def test_every_event_is_stored_once_in_thousands_of_schedules(
 
 
 def schedules(folder: Path, first: int, count: int) -> None:
+    waits = 0
     for seed in range(first, first + count):
         place = folder / str(seed)
         place.mkdir()
         try:
-            run(place, seed)
+            waits += run(place, seed)
         except BaseException as error:
             error.add_note(f"schedule {seed}")
             raise
+    assert waits > count

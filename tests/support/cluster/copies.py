@@ -16,11 +16,14 @@ from tests.support.waiting import until
 
 
 def copies(nodes: Nodes, store_id: str) -> list[Any]:
-    """The entry and the chain of each node's copy."""
+    """The entry and the chain of each node's copy, after it has applied its waiting entries."""
     found: list[Any] = []
     for database in nodes.databases:
         backend: Any = database._backend
-        found += [(copy.entry, copy.chain) for copy in backend.administer(ListCopies(store_id))]
+        listed = backend.administer(ListCopies(store_id))
+        if any(copy.waiting for copy in listed):
+            listed = backend.administer(ListCopies(store_id, durable=True))
+        found += [(copy.entry, copy.chain) for copy in listed]
     return found
 
 

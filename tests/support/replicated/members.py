@@ -11,8 +11,11 @@ from unittest.mock import Mock
 
 import apsw
 
+from pyesdb.engine.log.periods import End, LogProgress
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.health import Health
+from pyesdb.engine.store.offline.commit import last_state
+from pyesdb.engine.store.writing import waiting
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.engine.store.writing.proposer import Proposer
@@ -59,12 +62,16 @@ class Member:
 
     def __init__(self, shared: SharedLog, path: Path, clock: Callable[[], int]) -> None:
         if not path.exists():
+            path.parent.mkdir(exist_ok=True)
             files.create(path, {"database": "lab", "store": "lab", "incarnation": 1})
         self.path = path
         self.applied: list[int] = []
         self.calls: list[Call] = []
         """The calls that must get an answer."""
         self._shared, self._clock = shared, clock
+        self.is_home = True
+        """If not, its entries wait in a file while it is closed."""
+        self.waiting_file = path.with_name(waiting.NAME)
         self._start()
 
     def _start(self) -> None:
@@ -73,6 +80,7 @@ class Member:
         self.proposer = Proposer(
             self.applier, self.log, run_here, Internal, self._note, self._clock
         )
+        self.proposer.follower.waiting.is_allowed = lambda: not self.is_home
         self.health = Health(self.path, Mock(), Mock(), self.proposer.follower)
 
     def crash(self) -> None:
@@ -81,6 +89,21 @@ class Member:
         self.applier.close()
         self.calls = [call for call in self.calls if call.answers]
         self._start()
+
+    def start_closed(self) -> None:
+        """Follow the log without opening the file, as a node does that has its state in a cache."""
+        self.proposer.follower.start_closed(last_state(self.path, None), End(), 0)
+        self.proposer.follow()
+
+    def rest(self) -> None:
+        """Close the file, unless a call needs it."""
+        self.proposer.run_if_idle(self.applier.close)
+
+    def progress_on_disk(self) -> LogProgress:
+        """What the files would give a roll call."""
+        state = last_state(self.path, None)
+        records = waiting.read_records(self.path)
+        return waiting.add_progress(LogProgress(state.seq, state.clock), records)
 
     def _note(self, entry: c.Entry) -> None:
         self.applied.append(entry.seq)
@@ -151,7 +174,7 @@ class Cluster:
             self.join()
 
     def join(self) -> Member:
-        path = self._folder / f"{len(self.members)}.db"
+        path = self._folder / str(len(self.members)) / "store.db"
         self.members.append(Member(self.log, path, lambda: self.now))
         return self.members[-1]
 

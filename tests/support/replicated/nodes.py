@@ -79,6 +79,9 @@ class Replicated:
     def hosts_only_replica(self, incarnation: int) -> bool:
         return False
 
+    def is_home(self, incarnation: int) -> bool:
+        return True
+
     def ranks_first(self, incarnation: int, nodes: Any) -> bool:
         return True
 

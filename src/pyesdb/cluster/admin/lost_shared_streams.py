@@ -164,7 +164,8 @@ class SharedStreamRecovery:
         if loss.parts is None:
             loss.parts = self._replication.streams.read_parts(key)
         for stores in self._batch_stores(key):
-            request = ListCopies(store_ids=tuple(map(self._node.catalog.id_of, stores)))
+            ids = tuple(map(self._node.catalog.id_of, stores))
+            request = ListCopies(durable=True, store_ids=ids)
             by_store: dict[int, list[CopyState]] = {}
             for replica in chain(
                 list_replicas(self._node, request), *self._ask_others(request).values()

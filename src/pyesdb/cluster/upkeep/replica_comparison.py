@@ -110,10 +110,10 @@ class ReplicaComparison:
         runtime = node.running(record.store_id)
         if runtime is not None and (runtime.health.is_halted or runtime.health.problem):
             return 0
-        if runtime is not None and runtime.applier.newest_entry:
-            return runtime.applier.newest_entry
+        if runtime is not None and runtime.received_entry:
+            return runtime.received_entry
         state = read_idle_state(node, record)
-        return state.entry if state is not None else 0
+        return state.received if state is not None else 0
 
     def _is_compared(
         self,

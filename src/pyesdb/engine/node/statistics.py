@@ -2,7 +2,8 @@
 
 Invariants: sampling does not count as use, and leaves no store open that was closed. A store is
 read only when it has changed, so an idle store costs a few system calls. A closed store is opened
-only if it has no current summary (`summaries.cache`).
+only if it has no current summary (`summaries.cache`). Only a store's home applies waiting entries
+for a sample.
 """
 
 import os
@@ -20,6 +21,7 @@ from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.listing import Visible, allow_all, status_of
 from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replicas.files import has_waiting
 from pyesdb.engine.node.summaries.reading import StoreFacts, read_facts
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.files import content_stamp, read_identity
@@ -69,7 +71,8 @@ class StoreSampler:
         return Handler(ListFigures, self._list_figures), Handler(ListSamples, self._list_samples)
 
     def _list_figures(self, context: RequestContext, _: ListFigures) -> list[StoreFigures]:
-        return [sample.figures for sample in self.all(context.node, context.visible)]
+        samples = self.all(context.node, context.visible)
+        return [sample.figures for sample in samples if not sample.is_late]
 
     def _list_samples(self, context: RequestContext, request: ListSamples) -> list[StoreSample]:
         return self.all(context.node, first_reads_s=request.first_reads_s)
@@ -119,11 +122,12 @@ class StoreSampler:
         return bool(cached.sample.reason), skipped_at, cached.read_at, -changed_at
 
     def sample_store(self, node: Node, record: Record) -> StoreSample | None:
-        """Sample one store without waiting for `all`. Returns None if this node has no replica."""
+        """Sample one store without waiting for `all`; None if its replica is missing or late."""
         cached = self._load_sample(node, record)
         if node.replication is not None and not os.path.exists(cached.path):
             return None
-        return self._refresh_sample(node, cached, may_read=True)
+        sample = self._refresh_sample(node, cached, may_read=True)
+        return None if sample.is_late else sample
 
     def _load_sample(self, node: Node, record: Record) -> _CachedSample:
         cached = self._cache.get(record.incarnation)
@@ -141,10 +145,16 @@ class StoreSampler:
         stamp, applied = content_stamp(cached.path), _last_applied(node, record)
         status, reason = status_of(node, record)
         sample = cached.sample
+        is_late = status is not StoreStatus.FAILED and _has_waiting(node, record)
         has_changed = stamp != cached.stamp or applied > cached.applied
+        if is_late:
+            has_changed = node.replication is not None and node.replication.is_home(
+                record.incarnation
+            )
         if has_changed and may_read and status is not StoreStatus.STARTING:
             try:
                 sample = _find_sample(node, record, status) or _peek_sample(node, record)
+                is_late = False
                 cached = cached._replace(stamp=stamp, applied=applied, read_at=time.monotonic())
                 if status is StoreStatus.FAILED:  # reading has fetched a missing replica
                     status, reason = status_of(node, record)
@@ -152,7 +162,9 @@ class StoreSampler:
                 status, reason = status_of(node, record)
         size = sum(stamp[::2])
         figures = replace(sample.figures, store_id=record.store_id, status=status, file_bytes=size)
-        sample = replace(sample, incarnation=record.incarnation, figures=figures, reason=reason)
+        sample = replace(
+            sample, incarnation=record.incarnation, figures=figures, reason=reason, is_late=is_late
+        )
         if sample == cached.sample:  # callers detect a change by identity
             sample = cached.sample
         self._cache[record.incarnation] = cached._replace(sample=sample, checked_stamp=stamp)
@@ -165,6 +177,10 @@ def _is_here(node: Node, record: Record) -> bool:
         return node.owns(record.store_id)
     is_assigned = node.replication.keeps(record.incarnation)
     return is_assigned or node.layout.folder(record.store_id).exists()
+
+
+def _has_waiting(node: Node, record: Record) -> bool:
+    return node.replication is not None and has_waiting(node, record)
 
 
 def _seems_healthy(node: Node, cached: _CachedSample) -> bool:
@@ -185,6 +201,8 @@ def _is_plain_and_readable(path: str) -> bool:
 def _can_reuse_sample(node: Node, cached: _CachedSample, *, may_read: bool) -> bool:
     if cached.sample.reason or content_stamp(cached.path) != cached.checked_stamp:
         return False
+    if cached.sample.is_late or _has_waiting(node, cached.record):
+        return False
     runtime = node.running(cached.record.store_id)
     if runtime is not None and (
         runtime.health.failure or runtime.applier.newest_entry > cached.applied
@@ -200,7 +218,9 @@ def _last_applied(node: Node, record: Record) -> int:
 
 def _find_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample | None:
     """Return a store's cached sample, unless it lacks the reason of a parked event."""
-    facts = None if status is StoreStatus.FAILED else node.use_summaries().find(record)
+    if status is StoreStatus.FAILED or _has_waiting(node, record):
+        return None
+    facts = node.use_summaries().find(record)
     if facts is None:
         return None
     pairs = zip(facts.sample.figures.subscriptions, facts.sample.subscriptions, strict=True)
@@ -211,7 +231,9 @@ def _find_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample
 def _peek_sample(node: Node, record: Record) -> StoreSample:
     """Read a store. If this read has opened the store, close it again."""
     path, summaries = node.layout.file(record.store_id), node.use_summaries()
-    if node.replication and node.running(record.store_id) is None and path.exists():
+    runtime = node.running(record.store_id)
+    is_idle = runtime is None or not (runtime.files.is_open or runtime.health.failure)
+    if node.replication and is_idle and path.exists() and not has_waiting(node, record):
         # Read the file directly: a runtime would follow the log. Only faulty replicas need one.
         with suppress(PyesdbError):
             return summaries.read_and_save(path, partial(_read_replica, path, record)).sample

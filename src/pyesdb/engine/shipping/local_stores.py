@@ -16,11 +16,11 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.locking import run_locked, run_without_writers
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.replicas.files import is_here
+from pyesdb.engine.node.replicas.files import has_waiting, is_here, read_idle_state
 from pyesdb.engine.shipping.history import Point
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.connection import FileConnection
-from pyesdb.engine.sqlite.files import content_stamp
+from pyesdb.engine.sqlite.files import content_stamp, size_of
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.offline.commit import last_state
 from pyesdb.engine.store.reader import Reader
@@ -30,6 +30,7 @@ from pyesdb.engine.store.writing import journal
 from pyesdb.model.errors import StoreRemoved, Unavailable
 from pyesdb.platform.files import READ, read_at, remove_file
 from pyesdb.platform.inotify import DirectoryWatcher
+lazy from pyesdb.engine.store.writing import waiting
 
 _LOCK_S = 1.0
 _FIRST_READ_BYTES = 64 << 10
@@ -45,7 +46,9 @@ class LocalStore:
     record: Record
     folder: Path
     state: Point | None = None
-    """The committed state at the last check; None if the store has no local file."""
+    """The committed state at the last check; None if the store has no local file. If the last entry
+    waits until the replica is opened, the chain is empty."""
+    is_replica: bool = False
     key: str = ""
     """See `Span.key`."""
     connection: ref[FileConnection] | None = None
@@ -78,7 +81,10 @@ class LocalStore:
 
     def read_stamp(self) -> tuple[int, ...]:
         """Return a change stamp. It includes the journal size: commits may share an mtime."""
-        return *content_stamp(f"{self.folder}/store.db"), journal.active_file_size(self.folder)
+        size = journal.active_file_size(self.folder)
+        if self.is_replica:
+            size += size_of(f"{self.folder}/{waiting.NAME}")
+        return *content_stamp(f"{self.folder}/store.db"), size
 
     def read_key(self) -> str:
         """See `Span.key`."""
@@ -222,6 +228,7 @@ class LocalStores:
         folder = self._node.layout.folder(record.store_id)
         store = self.all.setdefault(record.incarnation, LocalStore(record, folder))
         store.record = record
+        store.is_replica = self._node.replication is not None
         store.folder = folder if record.ready else reconcile.trash_folder(self._node, record)
         self.active.add(store)
 
@@ -245,10 +252,14 @@ class LocalStores:
         runtime = node.running(record.store_id)
         if runtime is not None and (runtime.applier.is_open or runtime.health.problem):
             return self._peek_state(store)
+        if store.is_replica and has_waiting(node, record):
+            replica = read_idle_state(node, record)
+            if replica is not None and replica.waiting:
+                return Point(replica.received, b"", 0)
         stamp = store.read_stamp()
         if store.closed_state and store.closed_state[0] == stamp:
             return store.closed_state[1]
-        if node.replication and runtime is None:
+        if store.is_replica:
             if (cached := node.file_states.get(record.incarnation, stamp[:-1])) and cached.exists:
                 return Point(cached.entry, cached.chain, 0)
             if not stamp[0] or not is_here(node, record):
@@ -268,6 +279,11 @@ class LocalStores:
         if problem := runtime.health.problem:
             raise Unavailable(f"The replica does not follow its log: {problem}")
         return runtime.peek(read, is_brief=True)
+
+    def apply_waiting(self, store: LocalStore) -> Point:
+        """Apply the waiting entries, which adds them to the journal. Return the new state."""
+        with self._node.open_stores.visit(store.record.store_id, keep_if_used=False):
+            return self._peek_state(store)
 
     def catch_up(self, store: LocalStore) -> Point:
         """Apply every committed entry to the replica, and return its state."""

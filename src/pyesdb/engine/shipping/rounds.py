@@ -228,6 +228,8 @@ class RoundRunner:
             return not store.record.ready  # a store in the trash gets no base
         if not store.record.ready and state.seq < span.end.seq:
             return True  # another replica has shipped more
+        if not state.chain:  # the last entry waits, and the store's home has probably shipped it
+            return span.end.seq >= state.seq and not span.lost
         return span.end.chain == state.chain and not span.lost
 
     def _compare_catalog(self) -> set[LocalStore]:
@@ -357,6 +359,10 @@ class RoundRunner:
             store.behind = state.seq, max(store.behind[1], min(span.end.time, self.checked_at))
         if not (is_urgent or self._is_home_or_overdue(store, TAKE_OVER_ROUNDS)):
             return False
+        if not state.chain:
+            with self._isolate_failure(store):
+                store.state = self.stores.apply_waiting(store)
+            return self._ship(store, is_urgent=is_urgent)
         if span and self._add_entries(store, span, state):
             store.unlinked_rounds = 0
             return store.state is not None

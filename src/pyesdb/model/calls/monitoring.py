@@ -431,6 +431,8 @@ class StoreSample(msgspec.Struct, frozen=True):
     subscription_count: int = 0
     subscriptions: tuple[SubscriptionSample, ...] = ()
     """One sample for each item of `figures.subscriptions`."""
+    is_late: bool = False
+    """True if the replica has waiting entries, so that the store's home has newer figures."""
 
 
 class ListSamples(Request[list[StoreSample]], frozen=True):

@@ -17,7 +17,7 @@ class Lab:
         self.node, self.logs = Mock(), Mock()
         self.runtime = self.node.running.return_value
         self.runtime.health = Mock(is_halted=False, problem=None)
-        self.runtime.applier.newest_entry = 1
+        self.runtime.received_entry = 1
         self.node.replica_keys.missing = set()
         self.node.catalog.id_of.return_value = "shop"
         self.entries = LogEntries(self.node, self.logs)
@@ -36,7 +36,7 @@ def test_a_late_replica_is_reported_only_after_a_long_time(
     lab = Lab()
     if not has_runtime:
         lab.node.running.return_value = None
-        monkeypatch.setattr(log_entries, "read_idle_state", lambda *_: Mock(entry=1))
+        monkeypatch.setattr(log_entries, "read_idle_state", lambda *_: Mock(received=1))
     assert not lab.is_reported(2)
     assert lab.entries.take_overdue(NOW + 20) == []
     if commits:
@@ -51,7 +51,7 @@ def test_a_commit_that_cannot_come_is_not_awaited(
     lab = Lab()
     assert not lab.is_reported(2)
     lab.runtime.health.is_halted = fate == "halted"
-    lab.runtime.applier.newest_entry += fate == "copied"
+    lab.runtime.received_entry += fate == "copied"
     if fate == "missing":
         lab.node.running.return_value = None
         monkeypatch.setattr(log_entries, "read_idle_state", lambda *_: None)

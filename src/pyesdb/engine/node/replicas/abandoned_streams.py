@@ -90,7 +90,7 @@ def _read_synced_state(node: Context, record: Record) -> CopyState | None:
     if state is not None and state.chain:
         return state
     if last is None and (cached := read_idle_state(node, record)):
-        last = cached.entry
+        last = cached.received
     if last is None:
         raise Unavailable(f"The replica of store {record.store_id!r} cannot be read, or is moving.")
     return CopyState(record.store_id, record.incarnation, last, "", "it cannot be read")

@@ -30,9 +30,8 @@ def confirm(node: Context, incarnation: int, applied: int, closed: int = 0) -> b
 
 def confirm_runtime(node: Context, runtime: StoreRuntime) -> bool:
     """Like `confirm`, for a replica that has a runtime."""
-    applier = runtime.applier
     return runtime.end_error is None and confirm(
-        node, runtime.incarnation, applier.newest_entry, applier.known.last_close.entry
+        node, runtime.incarnation, runtime.received_entry, runtime.applier.known.last_close.entry
     )
 
 

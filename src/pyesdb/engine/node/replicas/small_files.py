@@ -58,6 +58,7 @@ def _read_small_replica(
     path = node.layout.file(record.store_id)
     if path.stat().st_size > BYTES_MAX:
         return None
+    replica_files.apply_waiting(node, record)
     cleaned = local_cleaned_count(path)  # first, so that it claims no rewrite that the file lacks
     state = _checkpoint(node, record)
     if state is None or state.has_log or not state.is_clean or state.stamp[0] > BYTES_MAX:

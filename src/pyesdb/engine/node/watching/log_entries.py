@@ -98,6 +98,6 @@ class LogEntries:
             return False
         if runtime := node.running(record.store_id):
             has_failed = runtime.health.is_halted or runtime.health.problem
-            return not has_failed and runtime.applier.newest_entry < entry
+            return not has_failed and runtime.received_entry < entry
         state = read_idle_state(node, record)
-        return state is not None and state.entry < entry
+        return state is not None and state.received < entry

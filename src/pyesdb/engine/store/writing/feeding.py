@@ -16,6 +16,10 @@ class Feeds(Protocol):
     is_active: bool
     """Whether any feed needs the node's entries."""
 
+    def serves(self, store_id: str) -> bool:
+        """Whether any feed of this node delivers a store's entries."""
+        ...
+
     def wants_events(self, store_id: str) -> bool:
         """Whether a feed needs a store's new events for a projection."""
         ...

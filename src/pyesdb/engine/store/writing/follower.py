@@ -1,6 +1,10 @@
 """Follows the shared log of a replicated store, and applies its entries to this node's file.
 
-Invariant: no entry is skipped. If one cannot be applied, the store pauses or stops on this node.
+A closed replica may keep entries in a second file (`waiting`). Opening the replica applies them.
+
+Invariants:
+- No entry is skipped. If one cannot be applied, the store pauses or stops on this node.
+- No entry waits while the write connection is open.
 """
 
 import threading
@@ -9,11 +13,14 @@ from functools import partial
 from typing import Literal, NamedTuple
 
 from pyesdb.engine.log.contract import Deliver, Log, NotYetError
+from pyesdb.engine.log.periods import End, LogProgress
+from pyesdb.engine.machine.state import State
 from pyesdb.engine.sqlite.errors import MovedError
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.engine.store.writing.batch import explain_move, internal_error
 from pyesdb.engine.store.writing.group_commit import Pause
+from pyesdb.engine.store.writing.waiting import WaitingEntries
 from pyesdb.engine.store.writing.write_connection import CommitInDoubtError
 from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.commands import (
@@ -102,6 +109,11 @@ class LogFollower:
         self._on_moved, self._on_applied = on_moved, on_applied
         self._on_resume, self._on_error = on_resume, on_error
         self.state = ReplicaState("starting")
+        self.waiting = WaitingEntries(applier.file.path)
+        self.on_waiting: Callable[[], None] = lambda: None
+        """Called after entries were added to `waiting`."""
+        self._is_rewound = False
+        """Whether the log must deliver entries again that `waiting` has lost."""
         self._reopen_count = 0
         self._mutex = threading.Lock()
         self._file_released = threading.Condition(self._mutex)
@@ -126,6 +138,23 @@ class LogFollower:
         state = self.state
         return state.error if state.phase == "stopped" else None
 
+    @property
+    def received(self) -> LogProgress:
+        """The last entry that is applied or waits. The time is known between entries."""
+        last = self.waiting.last  # first, because it is reset after the entries were applied
+        applied = self._applier.newest_entry
+        clock = self._applier.known.get_clock_at(applied)
+        return LogProgress(max(applied, last.entry), max(clock, last.clock))
+
+    def keep_or_apply(self, entries: Sequence[Entry]) -> None:
+        """Like `apply`, but let the entries wait if that spares opening the replica."""
+        is_closed = self.state.phase == "following" and not self._applier.is_open
+        may_wait = is_closed and entries[0].seq == self.received.entry + 1
+        if may_wait and self.waiting.is_allowed() and self.waiting.add(entries):
+            self.on_waiting()
+        else:
+            self.apply(entries)
+
     def apply(self, entries: Sequence[Entry]) -> None:
         """Apply entries, inside `run_exclusively`. Raises NotYetError."""
         for entry in entries:
@@ -136,12 +165,17 @@ class LogFollower:
                 self._reopen()
                 return
             try:
+                if self.waiting.size:
+                    self._follow()
+                if self._is_rewound and entry.seq > self._applier.newest_entry + 1:
+                    return  # this delivery began before the log was started again
                 with in_sqlite():  # no fork may happen between BEGIN and COMMIT
                     outcomes = self._applier.deliver(entry)
             except Exception as error:  # noqa: BLE001  (no entry may be skipped)
                 self._on_apply_error(entry, error)
                 return
             self._reopen_count = 0
+            self._is_rewound = False
             if phase == "retrying":
                 self.change("written")
             if outcomes is not None:
@@ -185,10 +219,25 @@ class LogFollower:
                 self.file_user = None
                 self._file_released.notify_all()
 
-    def open(self) -> PyesdbError | None:
-        """Open the file, and follow the log from its last entry. Return the error on failure."""
+    def start_closed(self, state: State, end: End, cleaned_count: int) -> None:
+        """Follow the log without opening the file, of which the caller knows these facts."""
+
+        def start() -> None:
+            is_new = self.state.phase == "starting" and not self._applier.known.meta
+            if is_new and self.waiting.resume(state.seq):
+                self._applier.newest_entry = state.seq
+                self._applier.known.assume(state, end, cleaned_count)
+                self._start_log(self.received)
+
+        self.run_exclusively(start)
+
+    def open(self, *, wait: bool = False) -> PyesdbError | None:
+        """Open the file, and follow the log from its last entry. Return the error on failure.
+
+        Without `wait`, nothing happens if another thread is using the file.
+        """
         try:
-            self.run_exclusively(self._follow)
+            self.run_exclusively(self._follow, wait=wait)
         except MovedError:
             failure = explain_move(self._on_moved)
         except Corrupt as error:  # the replica must be copied from another node
@@ -204,15 +253,46 @@ class LogFollower:
         return failure
 
     def _follow(self) -> None:
+        if self.state.phase in ("stopped", "closed"):
+            return
         with in_sqlite():
-            applied, clock = self._applier.begin()
+            applied = LogProgress(*self._applier.begin())
             self._applier.rollback()
-        if self.state.phase in ("starting", "paused"):
-            self._on_resume()
-            self.log.start(applied, clock, self._deliver)
-            self.change("opened")
-        if 0 < self.state.entry <= applied:  # the entry's COMMIT has failed, but took effect
+        expected = self.waiting.last.entry
+        if self.waiting.size:
+            applied = self._apply_waiting(applied)
+        if has_lost := applied.entry < expected:
+            logger.warning(
+                "Waiting entries of %s are lost, and read again.", self._applier.file.path
+            )
+            self._is_rewound = True
+        if has_lost or self.state.phase in ("starting", "paused"):
+            self._start_log(applied)
+        if 0 < self.state.entry <= applied.entry:  # the entry's COMMIT has failed, but took effect
             self.change("written")
+
+    def _start_log(self, after: LogProgress) -> None:
+        self._on_resume()
+        self.log.start(after.entry, after.clock, self._deliver)
+        self.change("opened")
+
+    def _apply_waiting(self, applied: LogProgress) -> LogProgress:
+        """Apply the waiting entries to the open file, and delete them. An error closes the file."""
+        applier = self._applier
+        try:
+            for entry in self.waiting.read(applied.entry):
+                with in_sqlite():
+                    outcomes = applier.deliver(entry)
+                applied = LogProgress(entry.seq, applier.known.clock)
+                if outcomes is not None:
+                    self._on_applied(entry, outcomes)
+            self.waiting.clear()
+        except BaseException as error:
+            applier.close()
+            if isinstance(error, CommitInDoubtError):
+                raise error.error from error
+            raise
+        return applied
 
     def _pause(self, entry: Entry, error: PyesdbError) -> None:
         """Close the file after a failed write. Reopen it now, or at the next delivery.

@@ -17,12 +17,20 @@ def parse_last_close(meta: Meta) -> End:
 class KnownState:
     """The machine's state, for any thread. The last state is kept while the file is closed."""
 
-    __slots__ = ("_last_meta", "_last_state", "tx")
+    __slots__ = ("_assumed_cleaned", "_assumed_close", "_last_meta", "_last_state", "tx")
 
     def __init__(self) -> None:
         self.tx: Tx | None = None
         self._last_meta: Meta = {}
         self._last_state = State()
+        self._assumed_close = End()
+        self._assumed_cleaned: int | None = None
+
+    def assume(self, state: State, last_close: End, cleaned_count: int) -> None:
+        """Publish what a cache says about a file that was never opened."""
+        self._last_state = state
+        self._assumed_close = last_close
+        self._assumed_cleaned = cleaned_count
 
     def load(self, tx: Tx) -> Tx:
         """Publish the state of a newly opened file."""
@@ -62,7 +70,8 @@ class KnownState:
     @property
     def last_close(self) -> End:
         """The last applied `Close`."""
-        return parse_last_close(self.meta)
+        meta = self.meta
+        return parse_last_close(meta) if meta else self._assumed_close
 
     @property
     def is_sealed(self) -> bool:
@@ -76,9 +85,9 @@ class KnownState:
 
     @property
     def cleaned_count(self) -> int | None:
-        """See `leftovers.cleaned_count`. None if the file was never opened."""
+        """See `leftovers.cleaned_count`. None if it is not known yet."""
         meta = self.meta
-        return int(meta.get(CLEAN, 0)) if meta else None
+        return int(meta.get(CLEAN, 0)) if meta else self._assumed_cleaned
 
     @property
     def log_records(self) -> int | None:
