@@ -139,13 +139,14 @@ class Running:
         for name in names:
             self.nodes[name].wait_until_ready()
 
-    def append(self, node: str, store_id: str, number: int) -> None:
+    def append(self, node: str, store_id: str, number: int, **settings: Any) -> None:
         """Create the store if necessary, and append the event with this number."""
         with pyesdb.open(self.cluster.url(node), timeout=60) as db:
 
             def is_stored() -> bool:
                 with suppress(Unavailable):
-                    db.create_store(store_id, exist_ok=True).append("s", NewEvent("E", number))
+                    store = db.create_store(store_id, exist_ok=True, **settings)
+                    store.append("s", NewEvent("E", number))
                     return True
                 return False
 
@@ -160,13 +161,31 @@ class Running:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(400)
+def test_a_store_that_is_created_without_one_node_survives_the_loss_of_another(
+    cluster: Cluster,
+) -> None:
+    running = Running(cluster)
+    wait_until_healthy(cluster.url("a"))
+    until(lambda: len(list(cluster.folder.glob("*/log/**/streams/*-m*r3"))) >= 3)
+    running.stop("c")
+    running.append("a", "shop", 0)
+    running.stop("b")
+    running.start("c")
+    running.append("c", "shop", 1)
+
+    running.start("b")
+    wait_until_healthy(cluster.url("a"))
+    running.append("b", "shop", 2)
+
+
+@pytest.mark.long
 @pytest.mark.timeout(280)
-@pytest.mark.usefixtures("raft_group")
 def test_a_store_that_two_nodes_have_created_gets_its_third_replica(cluster: Cluster) -> None:
     running = Running(cluster)
     running.stop("cba")
     running.start("ab")
-    running.append("a", "shop", 0)
+    running.append("a", "shop", 0, raft_group="own")
     until(lambda: running.says("a", "shop", "should have: start the nodes that are down"))
 
     running.start("c")
@@ -183,10 +202,10 @@ def test_a_node_that_never_had_a_log_waits_for_the_stopped_node_that_has_it(
     """That node may come back without its directory: the other one has every event."""
     running = Running(cluster)
     running.stop("c")
-    running.append("a", "three-replicas", 0)
+    running.append("a", "three-replicas", 0, raft_group="own")
     running.stop("ab")
     running.start("ab")
-    running.append("a", "two-replicas", 0)
+    running.append("a", "two-replicas", 0, raft_group="own")
     running.stop("ab")
     running.start("bc")
     running.append("c", "default", 0)

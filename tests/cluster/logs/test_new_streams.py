@@ -87,6 +87,58 @@ def test_concurrent_stream_creations_are_limited_unless_they_are_stuck(
     asyncio.run(run())
 
 
+def describe_new_stream(replicas: int, *current: bool) -> dict[str, Any]:
+    followers = [{"current": each, "active": int(each)} for each in current]
+    group = {"leader": "a-1", "replicas": followers}
+    return {"config": {"num_replicas": replicas}, "state": {"last_seq": 0}, "cluster": group}
+
+
+@pytest.mark.parametrize(
+    ("answers", "wait_s", "is_kept"),
+    [
+        ([describe_new_stream(3, True, True)], 0.0, True),
+        ([describe_new_stream(3, True, False), describe_new_stream(3, True, True)], 60.0, True),
+        ([describe_new_stream(3, True, False)], 0.0, False),
+        ([describe_new_stream(2, True)], 60.0, False),
+    ],
+)
+def test_a_stream_that_needs_all_replicas_is_deleted_unless_all_hold_it(
+    monkeypatch: pytest.MonkeyPatch, answers: list[Any], wait_s: float, is_kept: bool
+) -> None:
+    monkeypatch.setattr(new_streams, "_REPLICAS_S", wait_s)
+
+    async def run() -> None:
+        servers = JetStream()
+        servers.streams._connection = Mock(ask=(ask := AsyncMock(side_effect=answers)))
+        creation = servers.streams.create(lambda: 0, 3, is_shared=False, needs_all=True)
+        if is_kept:
+            await creation
+        else:
+            with pytest.raises(Unavailable, match="Fewer than 3 servers"):
+                await creation
+            await servers.deleted.get()
+        assert ask.call_count == len(answers)
+
+    asyncio.run(run())
+
+
+def test_a_stuck_request_for_all_replicas_ends_when_a_node_is_found_down(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(new_streams, "STUCK_S", 0.0)
+
+    async def run() -> None:
+        servers = JetStream()
+        creation = servers.streams.create(lambda: 0, 3, is_shared=False, needs_all=True)
+        waking = asyncio.create_task(creation)
+        await servers.requests.get()
+        servers.streams.is_running = "ab".__contains__
+        with pytest.raises(Unavailable, match="Fewer than 3 nodes"):
+            await waking
+
+    asyncio.run(run())
+
+
 def test_a_stuck_request_is_overtaken_while_a_node_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(new_streams, "STUCK_S", 0.0)
 

@@ -8,11 +8,18 @@ from typing import Any
 
 import pytest
 
-from pyesdb.cluster.upkeep import rotation, sleeping
+from pyesdb.cluster.upkeep import ready_streams, rotation, sleeping
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.engine.log import sharing
 from pyesdb.engine.log.periods import LogRecord
-from pyesdb.engine.log.sharing import LASTING_SINCE, SharedList, is_shared, parse_replicas
+from pyesdb.engine.log.sharing import (
+    LASTING_SINCE,
+    READY_SINCE,
+    SharedList,
+    is_shared,
+    parse_replicas,
+)
+from pyesdb.engine.node.catalog.nodes import PlacementRules
 from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
@@ -32,10 +39,11 @@ _numbers = count(1)
 
 @pytest.fixture(autouse=True)
 def simulated(monkeypatch: pytest.MonkeyPatch, unrecorded: None) -> None:
-    for name in "TURN_S", "EMPTY_S", "IDLE_S", "SURVEY_S", "CLOSE_RETRY_S":
+    for name in "TURN_S", "EMPTY_S", "IDLE_S", "SURVEY_S", "CLOSE_RETRY_S", "RETURNED_S":
         monkeypatch.setattr(sleeping, name, 0.0)
     monkeypatch.setattr(sleeping, "list_replicas", SharingNode.copies)
     monkeypatch.setattr(rotation, "STALLED_S", 3600.0)
+    monkeypatch.setattr(ready_streams, "RETRY_S", 0.0)
 
 
 @pytest.fixture
@@ -85,7 +93,7 @@ def sweep(node: Any) -> None:
 def act(cluster: SharingCluster, appends: list[tuple[int, Call]]) -> None:
     random = cluster.random
     node, store = random.choice(cluster.nodes), random.choice(STORES)
-    match random.randrange(30):
+    match random.randrange(33):
         case 0 | 1 | 2 | 3 | 4 | 5 | 6:
             appends.append((store, node.post(store, append())))
         case 7 | 8 | 9:
@@ -106,6 +114,12 @@ def act(cluster: SharingCluster, appends: list[tuple[int, Call]]) -> None:
             sweep(node)
         case 20:
             cluster.copy_if_behind()
+        case 21:  # a small cluster borrows streams while nodes are missing
+            cluster.count = random.choice((3, 201))
+            cluster.running = random.choice((2, 3))
+            cluster.changes += 1
+        case 22 | 23:
+            cluster.nodes[0].ready.run()
         case _:
             node.upkeep()
 
@@ -119,6 +133,9 @@ def run(folder: Path, seed: int) -> int:
             for _ in range(cluster.random.choice((0, 1, 3, 10, 40, 100))):
                 cluster.step()
         cluster.away, cluster.raft_groups = "", {}
+        cluster.count = 201
+        cluster.running = 3
+        cluster.changes += 1
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(rotation, "AGE_S", 0.0)
             patch.setattr(rotation, "LASTING_MAX", 0)
@@ -366,6 +383,140 @@ def test_the_oldest_streams_age_if_too_many_or_too_much_would_last(
     run_upkeep(cluster, 600)
     assert cluster.retired == {keys[0]}
     assert cluster.nodes[0].records.listed.aging_since == dict.fromkeys(keys[1:])
+
+
+def keep_ready(cluster: SharingCluster) -> tuple[str, ...]:
+    """Let each node add the ready streams, and return all listed streams."""
+    for node in cluster.nodes * 2:
+        node.ready.run()
+        cluster.settle()
+    return cluster.nodes[0].records.listed.streams
+
+
+@pytest.mark.parametrize(
+    ("default", "settings", "counts", "running", "expected"),
+    [
+        ("auto", {}, {}, 3, [3]),
+        ("auto", {}, {}, 2, []),
+        ("auto", {}, {1: 1, 2: 5}, 5, [3, 5]),
+        ("auto", {}, {2: 5}, 4, [3]),
+        ("own", {1: "own"}, {}, 3, []),
+        ("own", {1: "auto"}, {}, 3, [3]),
+    ],
+)
+def test_one_stream_is_ready_for_each_number_of_replicas_that_may_share(
+    cluster: SharingCluster,
+    *,
+    default: str,
+    settings: dict[int, str],
+    counts: dict[int, int],
+    running: int,
+    expected: list[int],
+) -> None:
+    cluster.running = running
+    for node in cluster.nodes:
+        node.periods.raft_group = default
+        node.placement.set_nodes("abcde", 3, frozenset())
+        node.placement.follow(PlacementRules(replicas=counts, raft_groups=settings))
+    assert list(map(parse_replicas, keep_ready(cluster))) == expected
+    assert len(cluster.streams) == len(expected)
+
+
+def test_a_ready_stream_that_no_store_may_use_is_retired(cluster: SharingCluster) -> None:
+    """The other nodes have another default, as in a rolling restart."""
+    (key,) = keep_ready(cluster)
+    cluster.nodes[0].periods.raft_group = "own"
+    assert keep_ready(cluster) == (key,)
+    run_upkeep(cluster, 600)
+    assert keep_ready(cluster) == ()
+
+
+def test_a_stream_gets_a_successor_when_it_ages_or_is_half_full(
+    cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sharing, "PERIODS_MAX", 4)
+    (first,) = keep_ready(cluster)
+    assert write(cluster, 1, 2) == [first] * 2
+    assert keep_ready(cluster) == (first,)
+    assert write(cluster, 3) == [first]
+    assert len(keep_ready(cluster)) == 2
+    cluster.age_all(now_us())
+    assert len(keep_ready(cluster)) == 3
+
+
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_a_store_borrows_the_ready_stream_until_the_nodes_are_back(
+    cluster: SharingCluster, is_noticed: bool
+) -> None:
+    cluster.count, cluster.raft_groups = 3, {2: "own", 3: "shared"}
+    (ready,) = keep_ready(cluster)
+    cluster.running = 2 if is_noticed else 3
+    cluster.refuses = True
+    assert [key == ready for key in write(cluster, *STORES)] == [True, False, True]
+    cluster.running = 2
+    restart_all(cluster)
+    run_upkeep(cluster)
+    run_upkeep(cluster, 86_400)
+    records = cluster.nodes[0].records
+    assert records.stores_in(ready) == {1, 3}
+    assert records.listed.is_lasting(ready)
+
+    cluster.running = 3
+    cluster.refuses = False
+    cluster.upkeep_until(lambda: equals(records.stores_in(ready), {3}))
+    assert not is_shared(write(cluster, 1)[0])
+    assert records.streams_with_data(1) == {ready}
+    run_upkeep(cluster)
+    assert not records.listed.is_lasting(ready)
+
+
+def test_a_store_keeps_a_borrowed_stream_if_the_cluster_has_grown_to_share(
+    cluster: SharingCluster,
+) -> None:
+    cluster.count = 3
+    (ready,) = keep_ready(cluster)
+    cluster.running = 2
+    write(cluster, 1)
+    cluster.running = 3
+    cluster.count = 201
+    run_upkeep(cluster)
+    assert cluster.nodes[0].records.stores_in(ready) == {1}
+
+
+def test_while_a_node_is_down_the_last_stream_with_room_stays_for_the_longest_age(
+    cluster: SharingCluster,
+) -> None:
+    (first,) = keep_ready(cluster)
+    cluster.age_all(now_us())
+    second = keep_ready(cluster)[1]
+    cluster.age_all(now_us())
+    cluster.running = 2
+    run_upkeep(cluster, 3500)
+    assert cluster.retired == {first}
+    run_upkeep(cluster, 3600)
+    assert cluster.retired == {first, second}
+
+
+def test_a_full_stream_retires_while_a_node_is_down(
+    cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (ready,) = keep_ready(cluster)
+    cluster.running = 2
+    write(cluster, 1)
+    monkeypatch.setattr(rotation, "MESSAGES_MAX", 1)
+    run_upkeep(cluster)
+    assert cluster.retired == {ready}
+
+
+def test_before_version_8_no_stream_is_ready_or_borrowed(tmp_path: Path) -> None:
+    with closing(SharingCluster(tmp_path, 1, FAULTS[0], READY_SINCE - 1)) as cluster:
+        assert keep_ready(cluster) == ()
+        cluster.count, cluster.raft_groups = 3, {1: "shared"}
+        cluster.running = 2
+        shared, own = write(cluster, 1, 2)
+        assert not is_shared(own)
+        run_upkeep(cluster, 600)
+        assert cluster.retired == {shared}
 
 
 @pytest.mark.slow

@@ -105,8 +105,7 @@ def raft_group(
 ) -> Iterator[str]:
     """Runs a test of real nodes with both kinds of stream."""
     is_shared = request.param == "shared"
-    if is_shared:
-        monkeypatch.setenv("PYESDB_RAFT_GROUP", "shared")
+    monkeypatch.setenv("PYESDB_RAFT_GROUP", request.param)
     yield request.param
     streams = cluster.folder.glob("*/log/*/jetstream/*/streams/pyesdb-m*")
     assert any(streams) == is_shared

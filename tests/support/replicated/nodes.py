@@ -58,7 +58,7 @@ class Replicated:
         pass
 
     def new_stream(
-        self, replicas: int, previous: NewStream | None, on_created: OnCreated, *, is_shared: bool
+        self, replicas: int, previous: NewStream | None, on_created: OnCreated, **_: bool
     ) -> None:
         stream = previous or NewStream(uuid4().hex, POSITION_MAX)
         self.streams.setdefault(stream.key, None)
@@ -66,6 +66,9 @@ class Replicated:
 
     def discard_stream(self, key: str) -> None:
         del self.streams[key]
+
+    def count_running_nodes(self) -> int:
+        return 3
 
     def log_replicas(self, incarnation: int) -> int:
         return 3

@@ -170,7 +170,7 @@ class SimulatedNode:
         return cluster.streams[period.stream].member()
 
     def new_stream(
-        self, replicas: int, previous: NewStream | None, on_created: OnCreated, *, is_shared: bool
+        self, replicas: int, previous: NewStream | None, on_created: OnCreated, **_: bool
     ) -> None:
         cluster, periods = self.cluster, self.periods
         answer: Any = previous or NewStream(f"s{cluster.random.getrandbits(64)}", POSITION_MAX)

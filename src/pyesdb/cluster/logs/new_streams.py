@@ -13,9 +13,10 @@ import secrets
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple, NotRequired, TypedDict
 
-from pyesdb.cluster.logs.streams import StreamManager, has_majority
+from pyesdb.cluster.logs.streams import StreamManager, has_majority, is_held_by
 from pyesdb.cluster.nats.configuration import build_placement
 from pyesdb.cluster.nats.connection import API_S, NO_SERVERS, NO_STREAM, NatsConnection, StreamError
 from pyesdb.cluster.nats.replies import StreamConfig, StreamInfo, to_reply
@@ -23,6 +24,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import build_shared_key
 from pyesdb.engine.node.cluster.replication import NewStream
 from pyesdb.model.errors import Unavailable
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 LIFE_US = 120_000_000
@@ -41,6 +43,9 @@ counts as down after 3 s.
 _MESSAGE_BYTES_MAX = 6 << 20
 _LEADER_S = 1.0
 """How long to wait before retrying a request. A newly elected leader does not answer at first."""
+_REPLICAS_S = 2.0
+"""How long a creation that needs all replicas waits for the last one."""
+_POLL_S, _POLL_MAX_S = 0.002, 0.1
 _SERVERS_S = 2.0
 """How long JetStream must keep refusing a new log before the log is created with fewer replicas.
 The heartbeats of a node that has just started need a moment to arrive."""
@@ -94,7 +99,7 @@ class _Refusals(NamedTuple):
 
 
 class StreamCreator:
-    """Creates NATS streams. All methods except `build_config` run on the connection's thread."""
+    """Creates NATS streams, on the connection's thread. `build_config` runs on any thread."""
 
     def __init__(
         self, connection: NatsConnection, placement: Placement, streams: StreamManager
@@ -109,12 +114,20 @@ class StreamCreator:
         self._create_slots = asyncio.Semaphore(CREATING_MAX)
         self._deletions: set[asyncio.Task[None]] = set()
 
-    async def create(self, now: Callable[[], int], replicas: int, *, is_shared: bool) -> NewStream:
+    def count_running_nodes(self) -> int:
+        """Count the nodes that accept logs, and whose heartbeats arrive. Thread-safe."""
+        return sum(map(self.is_running, self._placement.active_nodes))
+
+    async def create(
+        self, now: Callable[[], int], replicas: int, *, is_shared: bool, needs_all: bool = False
+    ) -> NewStream:
         """Create an empty stream. `now()` is the catalog's time (us). Raises Unavailable.
 
         If all nodes run, a request is merely slow, and a second one would add to the load.
+        With `needs_all`, the creation fails unless all `replicas` hold the stream.
         """
-        requests = [asyncio.create_task(self._create_one(now, replicas, is_shared=is_shared))]
+        create = partial(self._create_one, now, replicas, is_shared=is_shared, needs_all=needs_all)
+        requests = [asyncio.create_task(create())]
         request_count = 1
         try:
             while True:
@@ -123,10 +136,11 @@ class StreamCreator:
                     requests.remove(request)
                     if request.exception() is None or not requests:
                         return request.result()
+                if needs_all and self.count_running_nodes() < replicas:
+                    raise Unavailable(f"Fewer than {replicas} nodes are running.")
                 if request_count < STUCK_REQUESTS_MAX and self._may_ask_again():
                     request_count += 1
-                    another = self._create_one(now, replicas, is_shared=is_shared)
-                    requests.append(asyncio.create_task(another))
+                    requests.append(asyncio.create_task(create()))
         finally:
             for request in requests:
                 request.add_done_callback(self._discard_surplus)
@@ -140,7 +154,7 @@ class StreamCreator:
             self.discard(request.result().key)
 
     async def _create_one(
-        self, now: Callable[[], int], replicas: int, *, is_shared: bool
+        self, now: Callable[[], int], replicas: int, *, is_shared: bool, needs_all: bool
     ) -> NewStream:
         async with self._create_slots:
             stream = choose_stream_key(now(), replicas, is_shared=is_shared)
@@ -148,11 +162,30 @@ class StreamCreator:
             request = asyncio.ensure_future(self._create_placed(config))
             await asyncio.wait([request], timeout=STUCK_S)
         try:
-            await request
+            answer = await request
+            if needs_all:
+                await self._wait_for_replicas(to_reply(answer, StreamInfo), replicas)
         except Unavailable:
             self.discard(stream.key)  # the stream may exist even though the request failed
             raise
         return stream
+
+    async def _wait_for_replicas(self, info: StreamInfo, replicas: int) -> None:
+        """Wait until this many servers hold a new stream. Raises Unavailable.
+
+        JetStream may assign a replica to a server that has just stopped. When that server returns,
+        it does not count toward the majority until it has caught up.
+        """
+        deadline = time.monotonic() + _REPLICAS_S
+        backoff = Backoff(_POLL_S, _POLL_MAX_S)
+        while not is_held_by(info, replicas):
+            if info.config.num_replicas < replicas or time.monotonic() >= deadline:
+                raise Unavailable(f"Fewer than {replicas} servers hold the new log.")
+            await asyncio.sleep(backoff.take())
+            answer = await self._connection.ask(
+                f"STREAM.INFO.{info.config.name}", None, _REPLICAS_S
+            )
+            info = to_reply(answer, StreamInfo)
 
     def discard(self, key: str) -> None:
         """Try once to delete a stream that the catalog will never record."""
@@ -257,7 +290,7 @@ class StreamCreator:
         Other nodes create most streams, so an earlier refusal may be from an outage that has ended.
         """
         now, previous = time.monotonic(), self._refusals.get(count)
-        has_enough_nodes = sum(map(self.is_running, self._placement.active_nodes)) >= count
+        has_enough_nodes = self.count_running_nodes() >= count
         first = previous.first if previous else now
         if previous and has_enough_nodes:
             is_lasting = previous.last - previous.first >= _RUNNING_SERVERS_S  # as on a full disk

@@ -402,6 +402,12 @@ def has_majority(stream: StreamInfo) -> bool:
     return bool(group.leader) and 2 * (1 + responsive) > 1 + len(group.replicas)
 
 
+def is_held_by(stream: StreamInfo, count: int) -> bool:
+    """Return True if at least `count` servers, including the leader, have stored a log's state."""
+    followers = sum(peer.current and _is_responsive(peer) for peer in stream.group.replicas)
+    return bool(stream.group.leader) and 1 + followers >= count
+
+
 def get_leader_term(stream: StreamInfo) -> tuple[str, str] | None:
     """Return a value that changes with each election; None unless the info is from the leader."""
     group = stream.cluster

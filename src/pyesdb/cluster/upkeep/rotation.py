@@ -14,7 +14,7 @@ from collections.abc import Collection
 from pyesdb.cluster.logs.new_streams import LIFE_US, parse_deadline
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
-from pyesdb.engine.log.sharing import SharedList
+from pyesdb.engine.log.sharing import READY_SINCE, SharedList, parse_replicas
 from pyesdb.engine.node.context import Context
 from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
@@ -36,6 +36,11 @@ AGES_MAX = 6
 A retirement opens each of its stores on all nodes, and the store's next write must wake it. At a
 fixed age, that work would grow with the number of stores, and leave no time for calls.
 """
+OUTAGE_AGE_S = AGE_S * AGES_MAX
+"""The age limit of the last stream with room, while too few nodes run to create its successor.
+
+Stores would otherwise get logs that lack a replica. But removed data must still leave in time.
+"""
 STALLED_S = 30.0
 """Old streams retire one at a time, unless no store has left the previous one for this long."""
 
@@ -51,6 +56,7 @@ class StreamRotation:
         assert node.periods is not None
         self._node = node
         self._records = node.periods.records
+        self._waker = node.periods.shared_waker
         self._replication = replication
         self._recorded: set[str] = set()
         """The shared streams that the catalog has named, and that this node has not deleted."""
@@ -111,7 +117,15 @@ class StreamRotation:
         if since is None:
             return False
         age_s = (self._records.now() - since) / 1e6
-        return not -AGE_S < age_s < age_max_s
+        limit_s = OUTAGE_AGE_S if self._is_irreplaceable(listed, key) else age_max_s
+        return not -AGE_S < age_s < limit_s
+
+    def _is_irreplaceable(self, listed: SharedList, key: str) -> bool:
+        replicas = parse_replicas(key)
+        if self._records.machine < READY_SINCE:
+            return False
+        is_newest = self._waker.list_with_room(listed, replicas)[-1:] == [key]
+        return is_newest and self._replication.count_running_nodes() < replicas
 
     def _is_emptying(self, retired: frozenset[str]) -> bool:
         count, now = sum(map(self._records.count_stores, retired)), time.monotonic()

@@ -78,6 +78,8 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
     """The chain hash at entry `last`; empty if unknown."""
     traces: tuple[str, ...] = ()
     """The shared streams that may still contain data of periods that this record has dropped."""
+    is_borrowed: bool = False
+    """Whether the newest period began in a shared stream only because a node was missing."""
 
     @property
     def first(self) -> int:

@@ -17,6 +17,9 @@ OWN_STORES_MAX = 200
 """With `raft_group = "auto"`, a cluster shares streams only above this number of stores."""
 LASTING_SINCE = 8
 """From this machine version, a new stream ages only on request. Older nodes make no requests."""
+READY_SINCE = 8
+"""From this machine version, a stream is kept ready, and stores may borrow it. An older node would
+retire that stream by age, and would not end a borrowed period."""
 
 
 class SharedList(msgspec.Struct, frozen=True, array_like=True):

@@ -80,14 +80,32 @@ class Periods:
         """Whether an open period may continue in its stream. Raises PyesdbError.
 
         If the number of stores has dropped, a store stays in its shared stream until it is retired.
+        A store that has only borrowed its stream leaves when enough nodes run.
         """
         if not sharing.is_shared(period.stream):
             return not self.shares(incarnation)
+        if self.is_borrowing(incarnation) and not self.lacks_nodes(incarnation):
+            return False
         return (
             period.stream in self.records.listed.streams
             and self._raft_group(incarnation) != "own"
             and sharing.parse_replicas(period.stream) == self.replication.log_replicas(incarnation)
         )
+
+    def may_borrow(self, incarnation: int) -> bool:
+        """Whether a store that does not share could begin a period in a shared stream now."""
+        if self.records.machine < sharing.READY_SINCE or self._raft_group(incarnation) == "own":
+            return False
+        replicas = self.replication.log_replicas(incarnation)
+        return bool(self.shared_waker.list_with_room(self.records.listed, replicas))
+
+    def is_borrowing(self, incarnation: int) -> bool:
+        """Whether a store has borrowed its stream, and would not share. Raises PyesdbError."""
+        return self.records.of(incarnation).is_borrowed and not self.shares(incarnation)
+
+    def lacks_nodes(self, incarnation: int) -> bool:
+        """Whether too few nodes run to give a new log of a store all its replicas."""
+        return self.replication.count_running_nodes() < self.replication.log_replicas(incarnation)
 
     def _raft_group(self, incarnation: int) -> str:
         return self.replication.raft_group(incarnation) or self.raft_group
@@ -277,15 +295,35 @@ class StorePeriodSource:
         return self._periods.replication.log(runtime.store_id, runtime.incarnation, period, codec)
 
     def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
-        """See `log.periods.PeriodSource`."""
+        """See `log.periods.PeriodSource`.
+
+        A store borrows a shared stream instead of beginning a log that lacks a replica.
+        """
+        periods = self._periods
         incarnation = self.runtime.incarnation
         try:
-            shares = self._periods.shares(incarnation)
+            shares = periods.shares(incarnation)
         except PyesdbError as error:
             on_done(error)
             return
-        waker = self._periods.shared_waker if shares else self._own_waker
-        waker.wake(incarnation, record, after, self.chain(after), on_done)
+        chain = self.chain(after)
+        wake_shared = partial(periods.shared_waker.wake, incarnation, record, after, chain, on_done)
+        wake_own = partial(self._own_waker.wake, incarnation, record, after, chain)
+
+        def borrow_if_failed(error: PyesdbError | None) -> None:
+            if error is not None and periods.may_borrow(incarnation):
+                wake_shared(is_borrowed=True)
+            else:
+                on_done(error)
+
+        if shares:
+            wake_shared()
+        elif not periods.may_borrow(incarnation):
+            wake_own(on_done)
+        elif periods.lacks_nodes(incarnation):
+            wake_shared(is_borrowed=True)
+        else:
+            wake_own(borrow_if_failed, needs_all=True)
 
     def catch_up(self, on_done: OnDone) -> None:
         """See `log.periods.PeriodSource`."""

@@ -8,6 +8,8 @@ import threading
 from collections.abc import Callable
 from functools import partial
 
+from msgspec.structs import replace
+
 from pyesdb.engine.log import sharing
 from pyesdb.engine.log.periods import LogRecord, OnDone, Period
 from pyesdb.engine.node.cluster.log_records import LogRecords, OnWritten
@@ -35,6 +37,8 @@ class StreamOffer:
         replicas: int,
         write: Callable[[NewStream, OnWritten], None],
         on_done: OnDone,
+        *,
+        needs_all: bool,
     ) -> None:
         """Offer a stream for a `place`: the entry before a period, or a version of the list."""
 
@@ -54,7 +58,9 @@ class StreamOffer:
         offered_for, previous = self._uncertain_offer or (None, None)
         if previous is None or offered_for != place or self._records.now() >= previous.until:
             previous = None
-        self._replication.new_stream(replicas, previous, on_created, is_shared=self._is_shared)
+        self._replication.new_stream(
+            replicas, previous, on_created, is_shared=self._is_shared, needs_all=needs_all
+        )
 
 
 class OwnStreamWaker:
@@ -66,9 +72,19 @@ class OwnStreamWaker:
         self._offer = StreamOffer(records, replication, is_shared=False)
 
     def wake(
-        self, incarnation: int, record: LogRecord, after: int, chain: bytes, on_done: OnDone
+        self,
+        incarnation: int,
+        record: LogRecord,
+        after: int,
+        chain: bytes,
+        on_done: OnDone,
+        *,
+        needs_all: bool = False,
     ) -> None:
-        """Add a period to `record`. `chain` is this replica's chain after the entry `after`."""
+        """Add a period to `record`. `chain` is this replica's chain after the entry `after`.
+
+        With `needs_all`, the call fails unless all replicas hold the new stream.
+        """
 
         def write(record: LogRecord, stream: NewStream, on_written: OnWritten) -> None:
             def on_answer(answer: bool | PyesdbError) -> None:  # noqa: FBT001
@@ -83,7 +99,7 @@ class OwnStreamWaker:
             self._records.write(incarnation, updated, on_answer, stream.until)
 
         replicas = self._replication.log_replicas(incarnation)
-        self._offer.make(after, replicas, partial(write, record), on_done)
+        self._offer.make(after, replicas, partial(write, record), on_done, needs_all=needs_all)
 
 
 class SharedStreamWaker:
@@ -101,29 +117,39 @@ class SharedStreamWaker:
         records.listeners.append(lambda _: self._resume_if_listed())
 
     def wake(
-        self, incarnation: int, record: LogRecord, after: int, chain: bytes, on_done: OnDone
+        self,
+        incarnation: int,
+        record: LogRecord,
+        after: int,
+        chain: bytes,
+        on_done: OnDone,
+        *,
+        is_borrowed: bool = False,
     ) -> None:
-        """See `OwnStreamWaker.wake`."""
+        """See `OwnStreamWaker.wake` and `LogRecord.is_borrowed`."""
         records, replicas = self._records, self._replication.log_replicas(incarnation)
         listed = records.listed
-        if key := self._find_stream(listed, replicas):
+        if keys := self.list_with_room(listed, replicas):
             records.write(
                 incarnation,
-                _add_period(record, key, after, chain),
+                replace(_add_period(record, keys[0], after, chain), is_borrowed=is_borrowed),
                 lambda answer: on_done(None if isinstance(answer, bool) else answer),
                 listed=listed,
             )
         else:
-            self._add_stream(listed, replicas, on_done)
+            self.add_stream(listed, replicas, on_done, needs_all=False)
             self._resume_if_listed()  # the list may have changed meanwhile
 
-    def _find_stream(self, listed: sharing.SharedList, replicas: int) -> str | None:
-        for key in listed.streams:
-            if sharing.parse_replicas(key) == replicas and self._records.has_room(key):
-                return key
-        return None
+    def list_with_room(self, listed: sharing.SharedList, replicas: int) -> list[str]:
+        """Return the streams that a store with this number of replicas can join, oldest first."""
+        keys = [key for key in listed.streams if sharing.parse_replicas(key) == replicas]
+        return list(filter(self._records.has_room, keys))
 
-    def _add_stream(self, listed: sharing.SharedList, replicas: int, on_done: OnDone) -> None:
+    def add_stream(
+        self, listed: sharing.SharedList, replicas: int, on_done: OnDone, *, needs_all: bool
+    ) -> None:
+        """Create and list a stream, unless this node is already doing that."""
+
         def write(stream: NewStream, on_written: OnWritten) -> None:
             extended_list = listed.with_stream(stream.key, self._records.machine)
             self._records.write_list(extended_list, on_written, stream.until)
@@ -135,7 +161,13 @@ class SharedStreamWaker:
             self._offering.add(replicas)
         offer = StreamOffer(self._records, self._replication, is_shared=True)
         offer = self._offers.setdefault(replicas, offer)
-        offer.make(listed.version, replicas, write, partial(self._on_offered, replicas))
+        offer.make(
+            listed.version,
+            replicas,
+            write,
+            partial(self._on_offered, replicas),
+            needs_all=needs_all,
+        )
 
     def _on_offered(self, replicas: int, error: PyesdbError | None) -> None:
         with self._mutex:
@@ -145,7 +177,7 @@ class SharedStreamWaker:
     def _resume_if_listed(self) -> None:
         """Use a stream that another node has added, because this node's request may be stuck."""
         for replicas in self._callbacks.copy():
-            if self._find_stream(self._records.listed, replicas):
+            if self.list_with_room(self._records.listed, replicas):
                 self._resume(replicas, None)
 
     def _resume(self, replicas: int, error: PyesdbError | None) -> None:
