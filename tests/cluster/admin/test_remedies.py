@@ -121,6 +121,9 @@ FOLLOWED = {
     Remedy.SAVE_AND_REPLACE_ONE: (
         "test_remedies::test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced"
     ),
+    Remedy.SAVE_SET_ASIDE: (
+        "test_remedies::test_the_status_warns_until_a_replica_that_was_set_aside_is_saved"
+    ),
     Remedy.SAVE_AND_REPLACE_ALL: (
         "test_remedies::test_the_remedy_repairs_a_node_with_another_catalog"
     ),
@@ -163,7 +166,7 @@ WRITERS = {
     "cluster/admin/status.py": "describe_replicas _describe_replica_shortages "
     "_describe_stores _describe_node add_failures "
     "_describe_trash_backlog describe_stream_problems describe_held_streams check_trash "
-    "compare_raft_groups add_member_status _describe_joining",
+    "describe_set_aside compare_raft_groups add_member_status _describe_joining",
     "cluster/admin/policy.py": "compare_policies",
     "cluster/membership/view.py": "list_differences",
     "cluster/members.py": "describe_even_size",
@@ -351,6 +354,37 @@ def test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced(
     nodes.open()
     check_well(nodes, 3 + later)
     assert data_in(tmp_path / "saved", tmp_path / "restored") == ["x" * 10] * 4
+
+
+@pytest.mark.usefixtures("quick")
+def test_the_status_warns_until_a_replica_that_was_set_aside_is_saved(
+    nodes: Nodes, data_dir: Path, tmp_path: Path
+) -> None:
+    """Only node c has the fourth event, and it copies the store, as after the end of a period."""
+    cut(nodes, data_dir, later=3)
+    nodes.open()
+    advised(nodes, Remedy.SAVE_AND_REPLACE_ONE)
+    node = node_of(nodes.databases[2])
+    replica_files.renew_replica(node, node.catalog.records()["shop"], time.monotonic() + 60)
+    nodes.close()
+    nodes.open()
+    check_well(nodes, 6)
+    [warning] = [text for text in overview(nodes, 2).describe("shop").warnings if "aside" in text]
+    assert warning.startswith("node c has set aside its replicas of shop, which")
+    assert warning.endswith(Remedy.SAVE_SET_ASIDE)
+
+    nodes.close()
+    replica = data_dir / "c" / "stores" / "shop"
+    [aside] = (data_dir / "c" / "trash").glob("shop.unknown.*")
+    shutil.rmtree(replica)
+    aside.rename(replica)
+    saved = tmp_path / "saved"
+    run_printed(warning, "store backup", STORE="shop", FILE=saved, DIRECTORY=data_dir / "c")
+    shutil.rmtree(replica)
+    nodes.open()
+    check_well(nodes, 6)
+    assert not any("aside" in text for text in overview(nodes, 2).describe("shop").warnings)
+    assert data_in(saved, tmp_path / "restored") == ["x" * 10] * 4
 
 
 @pytest.mark.usefixtures("quick")
