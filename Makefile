@@ -141,8 +141,9 @@ STRESS_LIMIT_S = $(shell awk 'BEGIN { print 3600 + 120 * $(MINUTES) }')
 stress: installed $(VENV)/.demo ## run the stress tests; MINUTES=10; SEED=... repeats a failed run
 	$(PYTEST) -n 0 -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout=$(STRESS_LIMIT_S) -s $(OPTIONS)
 
-chaos: $(VENV)/.test nats ## inject faults into three nodes, and change their members; MINUTES=2, NODES=5, FAULTS=members, TENANTS=10, SLEEPING=1, RAFT_GROUP=own|shared; SEED=... repeats a run
-	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%) $(TENANTS:%=--tenants=%) $(RAFT_GROUP:%=--raft-group=%) $(SLEEPING:%=--sleeping)
+CHAOS_VENV = $(if $(findstring encryption,$(FAULTS)),.venv-encryption,$(VENV))
+chaos: $(VENV)/.test nats $(if $(findstring encryption,$(FAULTS)),.venv-encryption/.made) ## inject faults into three nodes, and change their members; MINUTES=2, NODES=5, FAULTS=members (see tests/README.md), TENANTS=10, SLEEPING=1, RAFT_GROUP=own|shared; SEED=... repeats a run
+	$(CHAOS_VENV)/bin/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%) $(TENANTS:%=--tenants=%) $(RAFT_GROUP:%=--raft-group=%) $(SLEEPING:%=--sleeping)
 
 # --- other tasks -----------------------------------------------------------------------------
 

@@ -11,17 +11,27 @@ from pathlib import Path
 from random import SystemRandom
 from string import ascii_lowercase
 
-from tests.support.chaos.combined import COMBINED, stall_and_kill
+from tests.support.chaos.combined import stall_and_kill
+from tests.support.chaos.endings import lose_majority, split_history
 from tests.support.chaos.faults import APART, FAULTS
 from tests.support.chaos.history import Broken
 from tests.support.chaos.machines import Machines, missing
 from tests.support.chaos.members import CHANGES, SPARES
-from tests.support.chaos.run import run
+from tests.support.chaos.run import REPEATED, run
+from tests.support.chaos.settings import BACKUP, ENCRYPTION
 from tests.support.chaos.take_over import TAKE_OVER
 from tests.support.chaos.tenants import STORES
+from tests.support.chaos.upgrade import UPGRADE
+from tests.support.chaos.waiting_faults import WAITING_FAULTS
 from tests.support.cluster.stalled_disk import can_stall_disks
 
-MEMBERS = "members"
+GROUPS = {
+    "members": [*CHANGES],
+    "waiting": [*WAITING_FAULTS, lose_majority.__name__],
+    "default": [TAKE_OVER, *REPEATED, lose_majority.__name__, split_history.__name__],
+}
+VARIANTS = UPGRADE, BACKUP, ENCRYPTION
+"""They change a whole run, so only `--faults` selects them."""
 
 
 def main() -> int:
@@ -33,8 +43,8 @@ def main() -> int:
     parser.add_argument("--tenants", type=int, default=STORES)
     parser.add_argument(
         "--faults",
-        default=",".join([TAKE_OVER, *FAULTS, *COMBINED, MEMBERS]),
-        help=f"`{MEMBERS}` stands for {', '.join(CHANGES)}",
+        default="default",
+        help=f"faults, groups ({', '.join(GROUPS)}) and variants ({', '.join(VARIANTS)})",
     )
     parser.add_argument(
         "--sleeping", action="store_true", help="stores sleep and wake all the time"
@@ -45,9 +55,15 @@ def main() -> int:
         os.environ["PYESDB_MAX_AWAKE_STORES"] = "0"
     minutes, seed, count = given.minutes, given.seed, given.nodes
     words = given.faults.split(",")
-    faults = [name for word in words for name in (CHANGES if word == MEMBERS else [word])]
-    if unknown := set(faults) - {TAKE_OVER, *FAULTS, *COMBINED, *CHANGES}:
+    faults = list(dict.fromkeys(name for word in words for name in GROUPS.get(word, [word])))
+    if unknown := set(faults) - {*GROUPS["default"], *VARIANTS}:
         parser.error(f"there is no fault {min(unknown)!r}")
+    if given.raft_group == "own":
+        faults = [name for name in faults if name not in (*GROUPS["waiting"], BACKUP)]
+        print("no fault needs waiting entries: only stores in shared streams have them")
+    if UPGRADE in faults and TAKE_OVER in faults:
+        faults.remove(TAKE_OVER)
+        print("no directory is taken over: the latest release cannot open today's format")
     names = ascii_lowercase[: count + (SPARES if CHANGES.keys() & faults else 0)]
     lacking = missing()
     if lacking:

@@ -3,6 +3,7 @@
 import os
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from signal import SIGCONT, SIGKILL, SIGSTOP
@@ -12,12 +13,33 @@ from pyesdb.engine.sqlite.files import size_of
 from pyesdb.operations.cluster import describe
 from tests.support.chaos.faults import Fault, delete_log, file_of, flip, having
 from tests.support.chaos.history import Broken
-from tests.support.chaos.load import SHARED
-from tests.support.chaos.nodes import START_S, Nodes
+from tests.support.chaos.load import OUTAGES, SHARED
+from tests.support.chaos.nodes import START_S, TOO_OLD, Nodes
 
 
 def late_and_cut_logs(nodes: Nodes, random: Random) -> str:
     """A node misses entries, and another node's logs lose them. The third node returns last."""
+    done, third, has_cut_meta = cut_logs(nodes, random, _kill_after_catching_up)
+    with nodes.excusing_pauses():
+        if has_cut_meta:
+            wait_for_repair(nodes, of_logs=False)
+            delete_log(nodes, random, third)  # as the manual advises; it may list other streams
+        wait_for_repair(nodes)
+    return done
+
+
+def _kill_after_catching_up(nodes: Nodes, third: str, damaged: str) -> None:
+    """If only the third node had an event, the cluster would lose it: see `split_history`."""
+    del damaged
+    nodes.signal(third, SIGKILL, node=True, log=False)
+    time.sleep(2)  # the other node applies what the third one has acknowledged
+    nodes.signal(third, SIGKILL, node=False, log=True)
+
+
+def cut_logs(
+    nodes: Nodes, random: Random, kill_third: Callable[[Nodes, str, str], None]
+) -> tuple[str, str, bool]:
+    """Returns what was done, the third node, and whether the servers' own log was cut."""
     late, damaged, third = random.sample(having(nodes, SHARED[0]), 3)
     done, bring_back = _fall_behind(nodes, random, late)
     folder = nodes.data(damaged) / "log"
@@ -25,10 +47,7 @@ def late_and_cut_logs(nodes: Nodes, random: Random) -> str:
     sizes = {path: size_of(path) for path in paths if path.suffix == ".blk"}
     time.sleep(random.uniform(10, 15))
     with nodes.excusing_pauses():
-        # If only the third node had an event, these faults would lose it, as the manual says.
-        nodes.signal(third, SIGKILL, node=True, log=False)
-        time.sleep(2)  # the other node applies what the third one has acknowledged
-        nodes.signal(third, SIGKILL, node=False, log=True)
+        kill_third(nodes, third, damaged)
         time.sleep(0.2)
         nodes.signal(damaged, SIGSTOP, node=False, log=True)
         time.sleep(2)  # its node applies what it has received
@@ -43,12 +62,9 @@ def late_and_cut_logs(nodes: Nodes, random: Random) -> str:
         bring_back()
         nodes.gets_ready(damaged)
         time.sleep(random.uniform(5, 15))
-        _start(nodes, third)
-        if any("_meta_" in path.parts for path in cut):
-            _wait_for_repair(nodes, of_logs=False)
-            delete_log(nodes, random, third)  # as the manual advises; it may list other streams
-        _wait_for_repair(nodes)
-    return f"{done}, cut {len(cut)} log files of {damaged}, and started {third} last"
+        start_node(nodes, third)
+    done = f"{done}, cut {len(cut)} log files of {damaged}, and started {third} last"
+    return done, third, any("_meta_" in path.parts for path in cut)
 
 
 def late_and_damaged_store(nodes: Nodes, random: Random) -> str:
@@ -63,7 +79,7 @@ def late_and_damaged_store(nodes: Nodes, random: Random) -> str:
         nodes.launch(damaged)
         bring_back()
         nodes.gets_ready(damaged)
-        _wait_for_repair(nodes)
+        wait_for_repair(nodes)
     return f"{done}, and {flipped} of store {store} of {damaged}"
 
 
@@ -76,7 +92,7 @@ def stall_and_kill(nodes: Nodes, random: Random) -> str:
             nodes.signal(killed, SIGKILL, node=True, log=True)
             nodes.begin([killed])
             time.sleep(random.uniform(1, 15))
-        _wait_for_repair(nodes)
+        wait_for_repair(nodes)
     return f"stalled the disk of {stalled}, and killed {killed} with its nats-server"
 
 
@@ -84,7 +100,7 @@ def _fall_behind(nodes: Nodes, random: Random, name: str) -> tuple[str, Callable
     """Kill or pause a node. Returns what was done, and a function that ends it."""
     if random.random() < 0.5:
         nodes.signal(name, SIGKILL, node=True, log=True)
-        return f"killed {name}", lambda: _start(nodes, name)
+        return f"killed {name}", lambda: start_node(nodes, name)
 
     def resume() -> None:
         nodes.signal(name, SIGCONT, node=True, log=True)
@@ -94,13 +110,13 @@ def _fall_behind(nodes: Nodes, random: Random, name: str) -> tuple[str, Callable
     return f"paused {name}", resume
 
 
-def _start(nodes: Nodes, name: str) -> None:
-    """Start a node. If it exits, `_wait_for_repair` checks why."""
+def start_node(nodes: Nodes, name: str) -> None:
+    """Start a node. If it exits, `wait_for_repair` checks why."""
     nodes.launch(name)
     nodes.gets_ready(name)
 
 
-def _wait_for_repair(nodes: Nodes, *, of_logs: bool = True) -> None:
+def wait_for_repair(nodes: Nodes, *, of_logs: bool = True) -> None:
     """Wait until all nodes answer, and no log or replica has a problem except for a lag.
 
     A node that must copy the catalog exits. It is started again, as a service manager would do.
@@ -108,12 +124,28 @@ def _wait_for_repair(nodes: Nodes, *, of_logs: bool = True) -> None:
     end = time.monotonic() + 3 * START_S
     while problem := _problem(nodes, of_logs=of_logs):
         for name in nodes.ended():
-            if "The catalog of this node is too old" not in nodes.read_last_log_line(name):
+            if TOO_OLD not in nodes.read_last_log_line(name):
                 raise Broken(f"node {name} has ended: {nodes.read_last_log_line(name)}")
-            _start(nodes, name)
+            start_node(nodes, name)
         if time.monotonic() > end:
             raise Broken(f"the nodes have not repaired themselves: {problem}")
         time.sleep(1)
+
+
+def wait_until_well(nodes: Nodes) -> None:
+    """Wait for "all is well". Unlike `wait_for_repair`, this reads no store."""
+    end = time.monotonic() + 3 * START_S
+    problems: list[object] = ["no node answers"]
+    while time.monotonic() < end:
+        with suppress(*OUTAGES), pyesdb.open(nodes.address()) as db:
+            state = describe(db)
+            if state.ok:
+                return
+            problems = [state.problem, state.settings_problem]
+            problems += [node for node in state.nodes if node.problem]
+            problems += [store for store in state.stores if not store.ok][:3]
+        time.sleep(1)
+    raise Broken(f'no "all is well" for {3 * START_S:.0f} s: {list(filter(None, problems))}')
 
 
 def _problem(nodes: Nodes, *, of_logs: bool) -> str:

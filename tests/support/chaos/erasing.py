@@ -16,6 +16,7 @@ from pyesdb import NewEvent
 from pyesdb.operations.cluster import finish_erasure
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import OUTAGES
+from tests.support.chaos.tenants import IDLE_S
 from tests.support.purging import begin_purge
 
 WAITING = 4
@@ -29,6 +30,32 @@ class Secret(NamedTuple):
     store: str
     text: str
     purged: bool
+
+
+def create_secret(db: pyesdb.Database, *, purged: bool) -> Secret:
+    """Write a new text to a new store, whose replicas close at once."""
+    secret = Secret(f"secret-{uuid4().hex[:8]}", uuid4().hex, purged)
+    description = secret.text if purged else ""
+    db.create_store(secret.store, description=description, idle_close_after=IDLE_S)
+    tell(db, secret)
+    return secret
+
+
+def tell(db: pyesdb.Database, secret: Secret) -> None:
+    """Append the text to its store."""
+    db.store(secret.store).append("s", NewEvent("Told", {"text": secret.text}))
+
+
+def erase(db: pyesdb.Database, secret: Secret) -> bool:
+    """Begin or continue the erasure, and return whether the cluster confirms it."""
+    if secret.purged:
+        with suppress(pyesdb.StoreNotFound):  # an earlier attempt has removed it
+            begin_purge(db, secret.store)
+        return finish_erasure(db, secret.store)
+    store = db.store(secret.store)
+    with suppress(pyesdb.StreamDeleted):
+        store.delete_stream("s")
+    return store.scavenge(rewrite=True).erased
 
 
 def files_with(text: str, folder: Path) -> list[Path]:
@@ -85,28 +112,19 @@ class Eraser:
                 with suppress(*OUTAGES):
                     while len(self._waiting) < WAITING:
                         self._waiting.append(self._write(db))
+                    tell(db, self._waiting[1])  # its replicas have closed by now
                     self._erase(db, self._waiting[0])
         except Exception as error:  # noqa: BLE001  (reported by the main thread)
             self.failure = f"{error}\n{traceback.format_exc()}"
 
     def _write(self, db: pyesdb.Database) -> Secret:
-        secret = Secret(f"secret-{uuid4().hex[:8]}", uuid4().hex, next(self._purged))
-        store = db.create_store(secret.store, description=secret.text if secret.purged else "")
-        store.append("s", NewEvent("Told", {"text": secret.text}))
+        secret = create_secret(db, purged=next(self._purged))
         if not any(files_with(secret.text, folder) for folder in self._folders.values()):
             raise Broken(f"the search does not find {secret}, so it would prove nothing")
         return secret
 
     def _erase(self, db: pyesdb.Database, secret: Secret) -> None:
-        if secret.purged:
-            with suppress(pyesdb.StoreNotFound):  # an earlier attempt has removed it
-                begin_purge(db, secret.store)
-            is_erased = finish_erasure(db, secret.store)
-        else:
-            store = db.store(secret.store)
-            with suppress(pyesdb.StreamDeleted):
-                store.delete_stream("s")
-            is_erased = store.scavenge(rewrite=True).erased
+        is_erased = erase(db, secret)
         self.answers[is_erased] += 1
         if is_erased:
             check_erased(secret, self._folders, self._is_removed)

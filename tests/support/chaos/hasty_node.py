@@ -1,11 +1,12 @@
 """Runs a node that does all the time what others do now and then.
 
-    python hasty_node.py [share] [shorten] [scrub=STORE] [observe=FOLDER] python -m pyesdb.cli ...
+    python hasty_node.py [share] [close] [shorten] [scrub=STORE] [observe=FOLDER] python -m ...
 
 `share`: its stores share streams by default, and it retires a stream after some seconds.
+`close`: it checks for idle stores twice a second.
 `shorten`: it removes entries from all logs as soon as every node has applied them.
 `scrub`: it reads the log of a store again and again, so it cannot miss a damaged replica by chance.
-`observe`: it records elections and the stream of each store in the logs of elections.py.
+`observe`: it records elections, confirmations and the stream of each store for elections.py.
 """
 
 import os
@@ -15,8 +16,11 @@ from pathlib import Path
 from typing import Any
 
 from pyesdb.cli.app import main
+from pyesdb.cluster.logs.shared_stream import SharedStream
+from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.cluster.upkeep import log_scrubbing, rotation, truncation
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
+from pyesdb.engine.node import node
 from pyesdb.engine.node.cluster.log_records import LogRecords
 from pyesdb.engine.node.cluster.periods import StorePeriodSource
 
@@ -59,6 +63,23 @@ def observe(folder: Path) -> None:
                 record(incarnation, period.stream)
 
     LogRecords.refresh, StorePeriodSource.open = refresh_and_record, record_and_wake
+    for link in StreamLog, SharedStream:
+        record_confirmations(link, folder / "confirmations.log")
+
+
+def record_confirmations(link: type[Any], file: Path) -> None:
+    """Write down each attempt of a class of links to confirm a stream."""
+    check = link._check_once
+
+    async def check_and_record(self: Any) -> bool:
+        begin = time.monotonic()
+        try:
+            return await check(self)
+        finally:
+            with file.open("a", encoding="utf-8") as log:
+                log.write(f"{begin:.3f} {time.monotonic():.3f} {self.stream.rpartition('-')[2]}\n")
+
+    link._check_once = check_and_record
 
 
 if __name__ == "__main__":
@@ -67,6 +88,9 @@ if __name__ == "__main__":
         if word == "share":
             os.environ["PYESDB_RAFT_GROUP"] = "shared"
             rotation.MESSAGES_MAX, rotation.AGE_S = 1000, 15.0
+        elif word == "close":
+            assert node.IDLE_EVERY_S  # an assignment would not notice a new name
+            node.IDLE_EVERY_S = 0.5
         elif word == "shorten":
             truncation.EVERY_S, truncation.TURN_US = 0.5, 1000
             truncation.GROWN_BYTES = truncation.CATALOG_BYTES = 0

@@ -3,7 +3,8 @@
 Times are those of `time.monotonic()`. The checks raise `Broken` with the first thing that is wrong.
 """
 
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise
 from math import inf
 from typing import Literal, NamedTuple
@@ -85,6 +86,25 @@ def check_events(store: str, writes: Iterable[Write], events: Sequence[Event]) -
             raise Broken(f"the caller was told that nothing was stored: {write}, {event}")
     if strange := found.keys() - known:
         raise Broken(f"{store}: nobody has written {found[min(strange)]}")
+
+
+def group_acknowledged(writes: Iterable[Write]) -> dict[str, set[str]]:
+    """The ids of the acknowledged events, by store."""
+    acknowledged: defaultdict[str, set[str]] = defaultdict(set)
+    for write in writes:
+        if write.outcome == "stored":
+            acknowledged[write.store].add(write.id)
+    return acknowledged
+
+
+def check_kept(writes: Iterable[Write], kept: Mapping[str, Collection[str]], where: str) -> None:
+    """Every acknowledged event is among the ids that are `kept` for its store."""
+    for store, ids in group_acknowledged(writes).items():
+        if missing := ids.difference(kept.get(store, ())):
+            raise Broken(
+                f"{store}: {len(missing)} acknowledged events are not in {where}, such as "
+                f"{min(missing)}"
+            )
 
 
 def _by_id(store: str, events: Sequence[Event]) -> dict[str, Event]:

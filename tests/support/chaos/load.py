@@ -15,6 +15,7 @@ import pyesdb
 from pyesdb import (
     AccessDenied,
     Database,
+    HistoryChanged,
     NewEvent,
     OutcomeUnknown,
     StreamState,
@@ -39,6 +40,7 @@ PAUSE_S = 0.01
 """Between two calls of one program, so that the machine has time for the nodes."""
 AWAY_S = 0.1
 """The longest time between two visits."""
+Program = Callable[[Database, Random, str], None]
 
 
 class Load:
@@ -70,6 +72,25 @@ class Load:
         self._shared = SHARED if directory is None else SHARED[:1]
         programs = [self._write, self._write, self._decide, self._decide, self._read]
         programs += [self._live, self._consume, *([] if directory else [self._use_tenants])]
+        self._start_programs(programs, directory)
+
+    def start_writers(self) -> None:
+        """Start only the programs that append without reading."""
+        self._stopped.clear()
+        self._start_programs([self._write, self._write, self._use_tenants])
+
+    def repeat(self, name: str, step: Callable[[Random], None], pause_s: float) -> None:
+        """Add a program, which takes the same step until all programs stop."""
+
+        def run() -> None:
+            with self._reporting() as (random, _):
+                while not self._stopped.wait(pause_s):
+                    step(random)
+
+        self._threads.append(threading.Thread(target=run, name=name))
+        self._threads[-1].start()
+
+    def _start_programs(self, programs: Sequence[Program], directory: Path | None = None) -> None:
         for number, program in enumerate(programs):
             name = f"{program.__name__.strip('_')}-{number}"
             place = directory or self._address(number)
@@ -85,11 +106,20 @@ class Load:
             self._threads.append(thread)
             thread.start()
 
+    def request_stop(self) -> None:
+        """Let the programs begin no further call."""
+        self._stopped.set()
+
     def stop(self) -> None:
         """Stop the programs after their present calls."""
-        self._stopped.set()
+        self.request_stop()
         while self._threads:
             self._threads.pop().join()
+
+    @property
+    def stores(self) -> list[str]:
+        """The stores whose appends are in `writes`."""
+        return [*SHARED, *self.tenants.stores]
 
     def acknowledged(self) -> list[float]:
         """When writes to the shared stores were acknowledged."""
@@ -98,7 +128,7 @@ class Load:
 
     # -- programs
 
-    def _run(self, program: Callable[[Database, Random, str], None], place: str | Path) -> None:
+    def _run(self, program: Program, place: str | Path) -> None:
         with self._reporting() as (random, name), pyesdb.open(place) as db:
             while not self._stopped.wait(PAUSE_S):
                 program(db, random, name)
@@ -228,6 +258,9 @@ class Load:
             self.errors[f"append: {type(error).__name__}"] += 1
         except OUTAGES as error:
             self.errors[f"append: {type(error).__name__}"] += 1
+        except HistoryChanged:
+            if not self.tenants.may_lose_events:
+                raise
         finally:
             self.writes.append(write._replace(end=time.monotonic()))
 

@@ -21,8 +21,8 @@ from pyesdb.operations.cluster import add_nodes, describe, drain, members, remov
 from tests.support.chaos.disturbances import disturbing, draw
 from tests.support.chaos.erasing import Eraser
 from tests.support.chaos.history import Broken
-from tests.support.chaos.load import OUTAGES, SHARED, Load
-from tests.support.chaos.nodes import START_S, Nodes
+from tests.support.chaos.load import OUTAGES, Load
+from tests.support.chaos.nodes import START_S, TOO_OLD, Nodes
 from tests.support.chaos.wellness import check_replicas, is_well, stores_without_write
 from tests.support.waiting import equals
 
@@ -34,7 +34,6 @@ RECOVERY_S = 20.0
 """How long every second step waits for the victims of earlier steps. The others do not wait."""
 _REMOVED = "was removed from the cluster"
 _MOVING = "its log is moving"
-_TOO_OLD = "The catalog of this node is too old"
 Request = Callable[[pyesdb.Database], object]
 
 
@@ -258,7 +257,7 @@ class Change:
             self.nodes.gets_ready(name)
         for name in self.nodes.ended().keys() - self._down - self._disturbed:
             line = self.nodes.read_last_log_line(name)
-            if _TOO_OLD in line:  # it copies the catalog when it starts again
+            if TOO_OLD in line:  # it copies the catalog when it starts again
                 self.start([name])
             elif name in self._departing and _REMOVED in line:
                 self.nodes.note_removal(name)
@@ -303,7 +302,7 @@ class Change:
         return True
 
     def _wait_for_appends(self, when: str) -> None:
-        since, stores = time.monotonic(), [*SHARED, *self._load.tenants.stores]
+        since, stores = time.monotonic(), self._load.stores
 
         def have_all_appended() -> bool:
             return not stores_without_write(stores, list(self._load.writes), since)

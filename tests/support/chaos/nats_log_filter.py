@@ -10,7 +10,12 @@ import time
 from contextlib import suppress
 from datetime import datetime
 
-WANTED = b"Sending out voteRequest", b"Starting stream monitor"
+WANTED = (
+    b"Sending out voteRequest",
+    b"Starting stream monitor",
+    b"_meta_] Received a voteRequest",
+    b"_meta_] Switching to leader",
+)
 
 
 def to_monotonic(line: bytes) -> float:

@@ -35,6 +35,8 @@ from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.stalled_disk import stalled_disk
 
 START_S = 60.0
+TOO_OLD = "The catalog of this node is too old"
+"""A node exits with these words, and copies the catalog at its next start."""
 _READY_S = 2.0
 _ASK = "import sys; from urllib.request import urlopen; print(urlopen(sys.argv[1]).read().decode())"
 
@@ -48,6 +50,9 @@ class Wrapped(LocalCluster):
         self.hurried: defaultdict[str, set[str]] = defaultdict(set)
         """The arguments of hasty_node.py, by node."""
         self.taking_over: set[str] = set()
+        self.releases: dict[str, Path] = {}
+        """The folder of an earlier release, for the nodes that run it."""
+        self.config: str | None = None
         if machines is not None:
             machines.mount(folder)
             self.members = check_members(
@@ -68,10 +73,13 @@ class Wrapped(LocalCluster):
         wrapper = [] if self.machines is None else self.machines.wrapper(name)
         if name in self.taking_over:
             wrapper += ["sh", "-c", 'exec "$@" --take-over', "sh"]
+        program = Path(__file__).with_name("hasty_node.py")
+        if release := self.releases.get(name):
+            wrapper += ["env", f"PYTHONPATH={release / 'src'}"]
+            program = release / "tests" / "support" / "chaos" / program.name
         if self.hurried[name]:
-            program = Path(__file__).with_name("hasty_node.py")
             wrapper += [sys.executable, str(program), *self.hurried[name]]
-        return LocalNode(cluster, self.folder, wrapper)
+        return LocalNode(cluster, self.folder, wrapper, self.config)
 
 
 class Nodes:
@@ -105,6 +113,22 @@ class Nodes:
     def spares(self) -> list[str]:
         """The machines that have no node."""
         return sorted(self._cluster.places.keys() - self.names)
+
+    @property
+    def config(self) -> str | None:
+        """The settings file of all nodes."""
+        return self._cluster.config
+
+    def configure(self, settings: str) -> None:
+        """Write the settings file, before the nodes start."""
+        file = self._cluster.folder / "pyesdb.toml"
+        file.write_text(settings, "utf-8")
+        self._cluster.config = str(file)
+
+    @property
+    def releases(self) -> dict[str, Path]:
+        """See `Wrapped.releases`. A change applies from a node's next start on."""
+        return self._cluster.releases
 
     def install(self, names: Sequence[str]) -> str:
         """Put spare machines into use, without starting their nodes. Returns their `--nodes`."""
@@ -327,6 +351,13 @@ class Nodes:
         """End a node as an operator does, and wait for it."""
         self.signal(name, signal.SIGTERM, node=True, log=False)
         self._node(name).process.wait(START_S)
+
+    def crash(self, names: Sequence[str], *, log: bool = True) -> None:
+        """Kill nodes, and wait until their processes can change no file."""
+        for name in names:
+            self.signal(name, signal.SIGKILL, node=True, log=log)
+        for name in names:
+            self._node(name).process.wait(START_S)
 
     def end_logs(self, names: Sequence[str], number: Signals = Signals.SIGKILL) -> None:
         """End the nats-servers of nodes, and wait until the nodes have started them again."""

@@ -1,5 +1,6 @@
 """One run: start the nodes and the programs, inject faults, stop, and check everything."""
 
+import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -10,8 +11,10 @@ from random import Random
 import pyesdb
 from pyesdb.model.errors import Corrupt, Unavailable
 from pyesdb.model.results import CopyState
+from tests.support.chaos.closed_replicas import Readers
 from tests.support.chaos.combined import COMBINED
 from tests.support.chaos.elections import Elections, prepare_logs
+from tests.support.chaos.endings import ENDINGS
 from tests.support.chaos.faults import FAULTS
 from tests.support.chaos.history import (
     Broken,
@@ -26,11 +29,16 @@ from tests.support.chaos.load import CONSUMED, SHARED, Load, as_event
 from tests.support.chaos.machines import Machines
 from tests.support.chaos.members import CHANGES, SPARES, change_members
 from tests.support.chaos.nodes import Nodes
+from tests.support.chaos.settings import ENCRYPTION, check_encryption, configure
 from tests.support.chaos.take_over import TAKE_OVER, take_over
-from tests.support.chaos.tenants import STORES
+from tests.support.chaos.tenants import IDLE_S, STORES
+from tests.support.chaos.upgrade import UPGRADE, install_release, upgrade
+from tests.support.chaos.waiting_faults import WAITING_FAULTS
 
 SETTLE_S = 60.0
 """How long the nodes may take to have the same entries after the last fault."""
+REPEATED = *FAULTS, *COMBINED, *WAITING_FAULTS, *CHANGES
+"""The faults that come in rounds. The others come once, at the start or at the end."""
 
 
 def run(
@@ -52,12 +60,7 @@ def run(
     """
     nodes = Nodes(folder, count, machines, SPARES if CHANGES.keys() & faults else 0)
     load = Load(nodes.address, seed, tenants)
-    stores = *SHARED, *load.tenants.stores
-    prepare_logs(folder.resolve())
-    for name in (*nodes.names, *nodes.spares):
-        nodes.hurry(name, f"observe={folder.resolve()}")
-        if raft_group != "own":
-            nodes.hurry(name, "share")
+    _prepare_nodes(nodes, load, faults, raft_group)
     try:
         began = time.monotonic()
         if TAKE_OVER in faults:
@@ -65,29 +68,76 @@ def run(
         else:
             nodes.start()
         say(f"{count} nodes run after {time.monotonic() - began:.1f} s")
-        with pyesdb.open(nodes.address()) as db:
-            there = db.list_stores()
-            for store in stores:
-                if store not in there:
-                    db.create_store(store)
-            for store in stores[1::2] if raft_group == "both" else ():
-                db.update_store(store, raft_group="own")
-            incarnations = {store: db.store(store).info().incarnation for store in stores}
+        incarnations = _create_stores(nodes, load, raft_group)
         read_elections = partial(Elections, folder, incarnations)
         running = time.monotonic()
         load.start()
         try:
-            repeated = [one for one in faults if one != TAKE_OVER]
+            readers = Readers(nodes, load)
+            readers.start()
+            if UPGRADE in faults:
+                say(upgrade(nodes, Random(seed), partial(_wait_for_writes, load)))
+            repeated = [name for name in faults if name in REPEATED]
             _inject(nodes, load, seed, seconds, say, repeated, read_elections)
+            say(readers.wait_for_proof(shares=raft_group != "own"))
             healthy = _since(nodes, running)  # until here, programs have tried to write
         finally:
             load.stop()
         _check(nodes, load, say)
         say(f"shared streams seen between faults: {len(nodes.shared_streams)}")
+        pauses = _list_pauses(load, healthy)
+        if ENCRYPTION in faults:
+            say(check_encryption(nodes, load))
+        for name in filter(faults.__contains__, ENDINGS):
+            _end(name, nodes, load, Random(f"{seed} {name}"), say)
         if checks_pauses:
-            read_elections().check(_list_pauses(load, healthy))
+            read_elections().check(pauses)
     finally:
         nodes.stop()
+
+
+def _prepare_nodes(nodes: Nodes, load: Load, faults: Sequence[str], raft_group: str) -> None:
+    folder = nodes.folder.resolve()
+    prepare_logs(folder)
+    configure(nodes, load, faults)
+    if UPGRADE in faults:
+        install_release(nodes)
+    for name in (*nodes.names, *nodes.spares):
+        nodes.hurry(name, f"observe={folder}")
+        nodes.hurry(name, "close")
+        if raft_group != "own":
+            nodes.hurry(name, "share")
+
+
+def _create_stores(nodes: Nodes, load: Load, raft_group: str) -> dict[str, int]:
+    """Returns their incarnations."""
+    stores = load.stores
+    with pyesdb.open(nodes.address()) as db:
+        there = db.list_stores()
+        for store in stores:
+            if store not in there:
+                db.create_store(store)
+        for store in stores[1::2] if raft_group == "both" else ():
+            db.update_store(store, raft_group="own")
+        for store in load.tenants.closing:
+            db.update_store(store, idle_close_after=IDLE_S)
+        return {store: db.store(store).info().incarnation for store in stores}
+
+
+def _end(name: str, nodes: Nodes, load: Load, random: Random, say: Callable[[str], None]) -> None:
+    """Run one of `ENDINGS`, which has its own checks."""
+    nodes.wait_for_logs()
+    began = time.monotonic()
+    load.start_writers()
+    try:
+        _wait_for_writes(load)
+        done = ENDINGS[name](nodes, load, random)
+    finally:
+        load.stop()
+    if load.failures:
+        raise Broken(load.failures[0])
+    _wait_for_equal_copies(nodes)
+    say(f"at the end: {done}; {time.monotonic() - began:.0f} s")
 
 
 def plan(seed: int, faults: Sequence[str]) -> Iterator[tuple[str, Random]]:
@@ -120,6 +170,8 @@ def _inject(
         at = time.monotonic()
         if name in CHANGES:
             done = change_members(name, nodes, load, random, say)
+        elif name in WAITING_FAULTS:
+            done = WAITING_FAULTS[name](nodes, load, random)
         else:
             done = (FAULTS | COMBINED)[name](nodes, random)
         say(f"{at - begin:5.1f} s: {done}; all nodes run after {time.monotonic() - at:.1f} s")
@@ -131,7 +183,7 @@ def _inject(
         longest = max(pauses, key=lambda pause: pause.seconds)
         say(f"         the longest pause: {elections.describe(longest)}")
         for problem in elections.list_unexplained(pauses)[:3]:
-            say(f"         too long: {problem}")
+            say(f"         too long, at a load average of {os.getloadavg()[0]:.0f}: {problem}")
 
 
 def _list_pauses(load: Load, healthy: Sequence[tuple[float, float]]) -> list[Pause]:
@@ -174,7 +226,8 @@ def _check(nodes: Nodes, load: Load, say: Callable[[str], None]) -> None:
     _wait_for_equal_copies(nodes)
     say(f"all copies are equal after {time.monotonic() - began:.1f} s")
     _check_catalogs(nodes, say)
-    stored = {store: _equal_events(nodes, store) for store in (*SHARED, *load.tenants.stores)}
+    stored = {store: _equal_events(nodes, store) for store in load.stores}
+    _wait_for_equal_copies(nodes)  # the reads have applied the waiting entries, and changed chains
     for store, events in stored.items():
         check_events(store, load.writes, events)
         if gone := {event for where, event in load.read if where == store} - set(events):
@@ -254,7 +307,7 @@ def _wait_for_equal_copies(nodes: Nodes) -> None:
 def _difference(copies: dict[str, list[CopyState]]) -> str:
     """What differs between the nodes; "": nothing. Raises Broken if that will never end.
 
-    Each store is on three of them, the catalog on all.
+    Each store is on three of them, the catalog on all. A waiting entry counts, but has no chain.
     """
     chains: dict[tuple[str, int, int], tuple[str, str]] = {}
     for name, found in copies.items():
@@ -266,7 +319,7 @@ def _difference(copies: dict[str, list[CopyState]]) -> str:
             if chain != copy.chain:
                 raise Broken(f"{other} and {name} have applied different entries: {place}")
     all_copies = [copy for found in copies.values() for copy in found]
-    having = Counter((copy.store_id, copy.incarnation, copy.entry) for copy in all_copies)
+    having = Counter((copy.store_id, copy.incarnation, copy.received) for copy in all_copies)
     for place, count in having.items():
         if count != (3 if place[1] else len(copies)):
             return f"{count} nodes have {place}"

@@ -87,6 +87,14 @@ def _declare_version(folder: Path) -> None:
     (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: pyesdb\nVersion: {number}\n")
 
 
+def unpack_latest(folder: Path) -> None:
+    """Unpack the latest release. That needs git, and the history of the repository."""
+    archive = subprocess.check_output(["git", "archive", LATEST, *_UNPACKED], cwd=ROOT)
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        tar.extractall(folder)
+    _declare_version(folder)
+
+
 @pytest.fixture(scope="session")
 def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
     """The folder with the package of `LATEST` or of "today". Its documentation is beside it."""
@@ -96,15 +104,11 @@ def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
         if version == "today":
             return TODAY
         assert version == LATEST, "golden files replace the other releases"
-        command = ["git", "archive", version, *_UNPACKED]
+        folder = tmp_path_factory.mktemp(version)
         try:
-            archive = subprocess.check_output(command, cwd=ROOT)
+            unpack_latest(folder)
         except FileNotFoundError, subprocess.CalledProcessError:
             absent("history", f"git cannot find commit {version} in this copy")
-        folder = tmp_path_factory.mktemp(version)
-        with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-            tar.extractall(folder)
-        _declare_version(folder)
         return folder / "src"
 
     return of
