@@ -3,8 +3,11 @@
 import gc
 import shutil
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from threading import Event
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -12,13 +15,14 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.logs.comparison import compare_replicas
+from pyesdb.cluster.logs.comparison import compare_replicas, find_disputed, have_same_history
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler, small_files
 from pyesdb.engine.node.statistics import StoreSampler
 from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.engine.sqlite.backup_format import read_manifest
+from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.writing import waiting
 from pyesdb.model.calls.administration import CompareBackup, ListCopies, ReadSmallReplicas
 from pyesdb.operations import restore_database
@@ -162,15 +166,18 @@ def test_a_small_replica_is_sent_with_its_waiting_entries(shop):
 def test_the_status_and_the_statistics_open_no_replica(shop, monkeypatch):
     shop.append_waiting()
     admin = overview(shop.nodes, shop.number)
-    sample_own = partial(StoreSampler().all, shop.other, "shop".__eq__)
+    sampler = StoreSampler()
+    collect = partial(admin.figures.collect, shop.other, sampler, "shop".__eq__)
     shop.state()
     with monkeypatch.context() as patch:
         opens = record_opens(patch)
         state = shop.state(marks=True)
-        (sample,) = sample_own()
+        (sample,) = sampler.all(shop.other, "shop".__eq__)
     assert (opens, state.waiting, sample.is_late) == ([], 3, True)
-    (figures,) = admin.collect_statistics(sample_own, "shop".__eq__)
+    (figures,) = collect()
     assert figures.events == 4
+    monkeypatch.setattr(admin.figures, "_ask_others", lambda _: [])  # the home is silent
+    assert collect() == [figures]
     assert shop.file.exists()
 
 
@@ -189,6 +196,72 @@ def test_the_status_compares_waiting_entries_by_their_times(shop):
     diverged = describe(replace(state, waiting_clock=state.waiting_clock + 1))
     assert "history differs" in diverged.problem
     assert "lacks 1 " in describe(replace(state, waiting=2)).problem
+
+
+def test_an_equal_time_does_not_hide_a_different_chain(shop):
+    shop.append_waiting()
+    right = shop.state(marks=True)
+    wrong = replace(right, marks={right.entry: bytes(16)})
+    home = replace(right, entry=shop.entry, marks={}, clock=right.waiting_clock, waiting=0)
+    replicas = {"a": home, "b": wrong, "c": right}
+    assert not compare_replicas(("shop", shop.incarnation), replicas, "abc", None, "").ok
+    assert find_disputed(replicas.values()) == ("shop",)
+    assert find_disputed([home, right, right]) == ()
+
+
+def test_a_waiting_entry_that_the_log_has_replaced_shows_in_the_chain(shop):
+    shop.append_waiting()
+    first, *later = waiting.read_records(shop.file)
+    records = [first._replace(time=first.time - 1), *later]
+    shop.file.write_bytes(b"".join(record.encode() for record in records))
+    home = node_of(shop.nodes.databases[shop.home_number])
+    (applied,) = replica_files.list_replicas(home, ListCopies("shop", marks=True))
+    assert have_same_history(shop.state(marks=True), applied) is False
+
+
+def test_reads_wait_while_another_thread_applies_the_entries(shop, monkeypatch):
+    runtime = shop.other.runtime("shop")
+    shop.append_waiting()
+    deliver, has_begun, may_continue = runtime.applier.deliver, Event(), Event()
+
+    def deliver_later(entry):
+        has_begun.set()
+        assert may_continue.wait(60)
+        return deliver(entry)
+
+    monkeypatch.setattr(runtime.applier, "deliver", deliver_later)
+    with ThreadPoolExecutor(3) as pool:
+        try:
+            pool.submit(runtime.apply_waiting)
+            assert has_begun.wait(60)
+            barrier = pool.submit(runtime.catch_up, 30)
+            head = pool.submit(runtime.ask_short, answers.head, applies_expiry=False)
+            until(lambda: head.done() or runtime.follower._waiters)
+            until(lambda: runtime.queue._queued or runtime.queue._in_flight.batches)
+            runtime.follow(blocking=True)
+            assert not runtime.queue._in_flight.batches
+        finally:
+            may_continue.set()
+    assert (barrier.result(), head.result()) == (None, 4)
+
+
+def test_entries_that_cannot_be_applied_are_a_problem_until_they_can(shop, monkeypatch):
+    runtime = shop.other.runtime("shop")
+    shop.append_waiting()
+    with monkeypatch.context() as patch:
+        patch.setattr(runtime.applier, "deliver", Mock(side_effect=pyesdb.DiskFull("No space.")))
+        with pytest.raises(pyesdb.StoreStarting, match="No space"):
+            data_in(shop.database.store("shop"))
+        assert "No space" in shop.state().problem
+    until(lambda: not runtime.health.problem)
+    assert runtime.applier.newest_entry == shop.entry
+
+
+def test_a_store_in_use_keeps_no_idle_runtime_alive(shop):
+    shop.append_waiting()
+    busy = Mock(**{"is_idle_at.return_value": False})
+    shop.other.reconciler._lingering = {"busy": busy, **shop.other.reconciler._lingering}
+    shop.drop_runtime()
 
 
 @pytest.mark.parametrize("kept", [0, 0.5])

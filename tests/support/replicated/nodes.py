@@ -100,6 +100,9 @@ class Replicated:
     def last_entry(self, incarnation: int) -> int:
         return 0
 
+    def get_entry_times(self, incarnation: int, entries: range) -> dict[int, int]:
+        return {}
+
     def confirmed_end(self, incarnation: int) -> LogEnd | None:
         return LogEnd(0, 0)  # the only node has applied every acknowledged entry
 

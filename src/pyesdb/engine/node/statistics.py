@@ -75,7 +75,8 @@ class StoreSampler:
         return [sample.figures for sample in samples if not sample.is_late]
 
     def _list_samples(self, context: RequestContext, request: ListSamples) -> list[StoreSample]:
-        return self.all(context.node, first_reads_s=request.first_reads_s)
+        samples = self.all(context.node, first_reads_s=request.first_reads_s)
+        return [sample for sample in samples if not sample.is_late]
 
     def all(
         self, node: Node, visible: Visible = allow_all, first_reads_s: float | None = None
@@ -148,9 +149,7 @@ class StoreSampler:
         is_late = status is not StoreStatus.FAILED and _has_waiting(node, record)
         has_changed = stamp != cached.stamp or applied > cached.applied
         if is_late:
-            has_changed = node.replication is not None and node.replication.is_home(
-                record.incarnation
-            )
+            has_changed = _is_home(node, record)
         if has_changed and may_read and status is not StoreStatus.STARTING:
             try:
                 sample = _find_sample(node, record, status) or _peek_sample(node, record)
@@ -183,6 +182,10 @@ def _has_waiting(node: Node, record: Record) -> bool:
     return node.replication is not None and has_waiting(node, record)
 
 
+def _is_home(node: Node, record: Record) -> bool:
+    return node.replication is None or node.replication.is_home(record.incarnation)
+
+
 def _seems_healthy(node: Node, cached: _CachedSample) -> bool:
     """Whether a store passed its last check, and has reported no fault since. Needs no file."""
     runtime = node.running(cached.record.store_id)
@@ -201,13 +204,15 @@ def _is_plain_and_readable(path: str) -> bool:
 def _can_reuse_sample(node: Node, cached: _CachedSample, *, may_read: bool) -> bool:
     if cached.sample.reason or content_stamp(cached.path) != cached.checked_stamp:
         return False
-    if cached.sample.is_late or _has_waiting(node, cached.record):
-        return False
     runtime = node.running(cached.record.store_id)
     if runtime is not None and (
         runtime.health.failure or runtime.applier.newest_entry > cached.applied
     ):
         return False
+    if cached.sample.is_late != _has_waiting(node, cached.record):
+        return False
+    if cached.sample.is_late:
+        return not _is_home(node, cached.record)
     return cached.checked_stamp == cached.stamp or not may_read
 
 

@@ -49,10 +49,6 @@ OtherNodes = Callable[[float], Iterable["StoreSample"]]
 """Returns the samples of the other nodes or processes. The argument is `first_reads_s`."""
 
 
-def _rank_sample(sample: StoreSample) -> tuple[bool, bool]:
-    return sample.is_read, not sample.is_late
-
-
 class Sampler:
     """The last sample of each store, and the history. Hold `mutex` to read its attributes."""
 
@@ -192,13 +188,11 @@ class Sampler:
     def sample(self, first_reads_s: float = FIRST_READS_S) -> Outcome:
         """Take a sample. A node asks the others only if some replica is missing or late here."""
         samples = self.database.samples.all(self.database.node, first_reads_s=first_reads_s)
-        current = sum(not sample.is_late for sample in samples)
-        by_incarnation = {sample.incarnation: sample for sample in samples}
-        if self._other_nodes and current < self.database.node.catalog.count()[0]:
-            for other in self._other_nodes(first_reads_s):
-                known = by_incarnation.setdefault(other.incarnation, other)
-                if _rank_sample(other) > _rank_sample(known) and not known.reason:
-                    by_incarnation[other.incarnation] = other
+        late = {sample.incarnation: sample for sample in samples if sample.is_late}
+        by_incarnation = {sample.incarnation: sample for sample in samples if not sample.is_late}
+        if self._other_nodes and len(by_incarnation) < self.database.node.catalog.count()[0]:
+            others = sorted(self._other_nodes(first_reads_s), key=lambda sample: sample.is_read)
+            by_incarnation = {sample.incarnation: sample for sample in others} | by_incarnation
         calls = list(self.meter.combine().calls.values())
         disk_free = shutil.disk_usage(self.database.node.base).free
         with self.mutex:
@@ -206,7 +200,10 @@ class Sampler:
             self._begin_sample(now())
             first_reads, changes = 0, 0
             for incarnation, store in self._stores.items():
-                store.update(by_incarnation.get(incarnation, store.sample), self.history.now)
+                known = store.sample
+                if not known.is_read:  # else a late replica would set the figures back
+                    known = late.get(incarnation, known)
+                store.update(by_incarnation.get(incarnation, known), self.history.now)
                 if store.sample.is_read:
                     first_reads += store.recorded is None
                     changes += store.recorded is not store.sample.figures

@@ -112,6 +112,8 @@ class LogFollower:
         self.waiting = WaitingEntries(applier.file.path)
         self.on_waiting: Callable[[], None] = lambda: None
         """Called after entries were added to `waiting`."""
+        self.waiting_error: PyesdbError | None = None
+        """Why the last attempt to apply `waiting` failed. Each call tries again."""
         self._is_rewound = False
         """Whether the log must deliver entries again that `waiting` has lost."""
         self._reopen_count = 0
@@ -250,6 +252,8 @@ class LogFollower:
         else:
             return None
         self.change("open failed", failure)
+        if self.waiting.size:
+            self.waiting_error = failure
         return failure
 
     def _follow(self) -> None:
@@ -287,6 +291,7 @@ class LogFollower:
                 if outcomes is not None:
                     self._on_applied(entry, outcomes)
             self.waiting.clear()
+            self.waiting_error = None
         except BaseException as error:
             applier.close()
             if isinstance(error, CommitInDoubtError):
