@@ -16,9 +16,8 @@ from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import balancing
 from pyesdb.cluster.upkeep.moving_logs import plan_next_change
-from pyesdb.engine.log.periods import FIRST
+from pyesdb.engine.log.periods import FIRST, LogRecord, Period
 from pyesdb.engine.log.sharing import SharedList, build_shared_key
-from pyesdb.engine.node.cluster.log_records import ONLY_FIRST
 from tests.support.cluster.moving import moving
 from tests.support.cluster.zones import excluding, log, placed
 
@@ -137,7 +136,9 @@ def test_no_log_moves_to_offset_shared_streams(monkeypatch: pytest.MonkeyPatch) 
 WELL = LogSize("shop", 3, first=1, last=5, bytes=0, began=0, leader="a")
 
 
-def describe(patch: pytest.MonkeyPatch, *listings: list[LogSize]) -> tuple[list[str], float]:
+def describe(
+    patch: pytest.MonkeyPatch, *listings: list[LogSize], period: Period = FIRST
+) -> tuple[list[str], float]:
     """The problems of the logs 3 and 4 in a status, and how long it has waited.
 
     JetStream gives these listings in turn, and repeats the last.
@@ -146,9 +147,9 @@ def describe(patch: pytest.MonkeyPatch, *listings: list[LogSize]) -> tuple[list[
     patch.setattr(
         status, "time", SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
     )
-    streams = Mock(get_record=lambda _: ONLY_FIRST)
+    streams = Mock(get_record=lambda _: LogRecord(periods=(period,), last=None))
     streams.list_sizes.side_effect = chain(listings, repeat(listings[-1]))
-    logs = status.list_settled_logs(streams, {3: FIRST, 4: FIRST}, status.SETTLE_S)
+    logs = status.list_settled_logs(streams, {3: period, 4: period}, status.SETTLE_S)
     stores = [compare_replicas(("", n), {}, [], logs.get(n), "it has no log") for n in (3, 4)]
     return [store.problem for store in stores], sum(pauses)
 
@@ -165,6 +166,13 @@ def test_the_status_waits_for_a_step_of_balancing_but_not_forever(
     assert describe(monkeypatch, first, first, second) == (["", ""], 2 * status.RETRY_S)
     problems, waited_s = describe(monkeypatch, first)
     assert (list(map(bool, problems)), waited_s) == ([True, False], status.SETTLE_S)
+
+
+def test_the_status_waits_for_a_step_of_a_shared_stream(monkeypatch: pytest.MonkeyPatch) -> None:
+    settled = [WELL._replace(incarnation=store, is_shared=True) for store in (3, 4)]
+    electing = [size._replace(leader="") for size in settled]
+    period = Period(build_shared_key("1", 3), 0)
+    assert describe(monkeypatch, electing, settled, period=period) == (["", ""], status.RETRY_S)
 
 
 def test_the_status_reports_a_full_log_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
