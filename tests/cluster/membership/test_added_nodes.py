@@ -18,6 +18,7 @@ from pyesdb.cluster.logs.streams import (
     find_lagging_nodes,
     get_leader_term,
     get_nodes,
+    get_stream_key,
     is_moving,
 )
 from pyesdb.cluster.members import Member
@@ -28,6 +29,7 @@ from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.nats.replies import JetStreamState, StreamInfo, to_reply
 from pyesdb.cluster.placement import Placement
+from pyesdb.engine.log.sharing import is_shared
 from pyesdb.operations.cluster import add_nodes, members, remove_nodes
 from tests.support.cluster.monitoring import settings_of
 from tests.support.cluster.ports import free_ports
@@ -81,8 +83,9 @@ def test_an_added_node_that_dies_while_a_log_moves_to_it_can_be_removed(cluster:
     """The move's source is down, too. Otherwise JetStream finishes the move without its target."""
     nodes, url, folder = cluster.start(), cluster.url("a"), cluster.folder
     with pyesdb.open(url, timeout=60) as db, open_streams(folder / "a") as streams:
-        db.create_store("shop").append("s", NewEvent("Before"))
-        name = max(list_logs(streams), key=lambda log: log.created).config.name
+        db.create_store("shop", raft_group="own").append("s", NewEvent("Before"))
+        own_logs = [log for log in list_logs(streams) if not is_shared(get_stream_key(log))]
+        name = max(own_logs, key=lambda log: log.created).config.name
 
         def describe_log() -> StreamInfo:
             while True:
