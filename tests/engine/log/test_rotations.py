@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -468,6 +469,53 @@ def test_a_store_borrows_the_ready_stream_until_the_nodes_are_back(
     assert records.streams_with_data(1) == {ready}
     run_upkeep(cluster)
     assert not records.listed.is_lasting(ready)
+
+
+def test_a_store_keeps_a_borrowed_stream_while_one_of_five_nodes_is_down(
+    cluster: SharingCluster,
+) -> None:
+    """With zones, JetStream may place each new log on the stopped server."""
+    cluster.count = 3
+    (ready,) = keep_ready(cluster)
+    cluster.running = 4
+    cluster.is_node_down = True
+    cluster.refuses = True
+    assert write(cluster, 1) == [ready]
+    restart_all(cluster)
+    run_upkeep(cluster)
+    records = cluster.nodes[0].records
+    assert records.of(1).current is not None
+    assert records.listed.is_lasting(ready)
+
+    cluster.running = 5
+    cluster.is_node_down = False
+    cluster.upkeep_until(lambda: not records.stores_in(ready))
+
+
+def test_attempts_to_add_a_ready_stream_become_rare_while_they_fail(
+    cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(now=0)
+    monkeypatch.setattr(ready_streams, "RETRY_S", 2.0)
+    monkeypatch.setattr(ready_streams, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    restart_all(cluster)
+    cluster.refuses = True
+    for second in range(122):
+        clock.now = second
+        cluster.nodes[0].ready.run()
+        cluster.settle()
+    assert len(cluster.streams) == 6  # after 0, 2, 6, 14, 30 and 62 s
+
+    cluster.refuses = False
+    clock.now = 122
+    assert len(keep_ready(cluster)) == 1
+
+    cluster.age_all(now_us())
+    cluster.refuses = True
+    assert len(keep_ready(cluster)) == 1
+    cluster.refuses = False
+    clock.now += 2
+    assert len(keep_ready(cluster)) == 2
 
 
 def test_a_store_keeps_a_borrowed_stream_if_the_cluster_has_grown_to_share(

@@ -70,6 +70,9 @@ class Replicated:
     def count_running_nodes(self) -> int:
         return 3
 
+    def is_node_down(self) -> bool:
+        return False
+
     def log_replicas(self, incarnation: int) -> int:
         return 3
 

@@ -118,6 +118,10 @@ class StreamCreator:
         """Count the nodes that accept logs, and whose heartbeats arrive. Thread-safe."""
         return sum(map(self.is_running, self._placement.active_nodes))
 
+    def is_node_down(self) -> bool:
+        """Whether a node that accepts logs sends no heartbeats. Thread-safe."""
+        return not all(map(self.is_running, self._placement.active_nodes))
+
     async def create(
         self, now: Callable[[], int], replicas: int, *, is_shared: bool, needs_all: bool = False
     ) -> NewStream:
@@ -146,8 +150,7 @@ class StreamCreator:
                 request.add_done_callback(self._discard_surplus)
 
     def _may_ask_again(self) -> bool:
-        is_node_down = not all(map(self.is_running, self._placement.active_nodes))
-        return is_node_down and not self._create_slots.locked()
+        return self.is_node_down() and not self._create_slots.locked()
 
     def _discard_surplus(self, request: asyncio.Task[NewStream]) -> None:
         if not request.cancelled() and request.exception() is None:

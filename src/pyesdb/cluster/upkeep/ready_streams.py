@@ -16,11 +16,13 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.engine.log import sharing
 from pyesdb.engine.node.context import Context
 from pyesdb.model.errors import PyesdbError
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 0.25
 RETRY_S = 2.0
-"""The pause after a failed attempt to add a stream."""
+RETRY_MAX_S = 60.0
+"""The pause after a failed attempt grows, because each attempt may create and delete a stream."""
 
 
 class ReadyStreams:
@@ -38,6 +40,7 @@ class ReadyStreams:
         self._is_busy = False
         """Whether a change of the list is in flight."""
         self._not_before = 0.0
+        self._backoff = Backoff(RETRY_S, RETRY_MAX_S)
 
     def running(self) -> AbstractContextManager[None]:
         """Keep the streams ready for the duration of a block."""
@@ -67,6 +70,8 @@ class ReadyStreams:
             self._is_busy = True
             aging_list = listed.with_aging(unneeded, self._records.now())
             self._records.write_list(aging_list, self._on_done)
+        else:
+            self._backoff.reset()
 
     def _is_responsible(self) -> bool:
         placement = self._replication.placement
@@ -85,5 +90,5 @@ class ReadyStreams:
     def _on_done(self, result: bool | PyesdbError | None, /) -> None:  # noqa: FBT001
         if isinstance(result, PyesdbError):
             logger.debug("The ready streams cannot be changed yet: %s", result)
-            self._not_before = time.monotonic() + RETRY_S
+            self._not_before = time.monotonic() + self._backoff.take()
         self._is_busy = False

@@ -80,12 +80,15 @@ class Periods:
         """Whether an open period may continue in its stream. Raises PyesdbError.
 
         If the number of stores has dropped, a store stays in its shared stream until it is retired.
-        A store that has only borrowed its stream leaves when enough nodes run.
+        A store that has only borrowed its stream leaves when all nodes run. Until then, JetStream
+        may place a new log on a stopped server, even if the others would be enough.
         """
         if not sharing.is_shared(period.stream):
             return not self.shares(incarnation)
-        if self.is_borrowing(incarnation) and not self.lacks_nodes(incarnation):
-            return False
+        if self.records.of(incarnation).is_borrowed and not self.shares(incarnation):
+            is_outage = self.replication.is_node_down() or self.lacks_nodes(incarnation)
+            if not is_outage:
+                return False
         return (
             period.stream in self.records.listed.streams
             and self._raft_group(incarnation) != "own"
@@ -98,10 +101,6 @@ class Periods:
             return False
         replicas = self.replication.log_replicas(incarnation)
         return bool(self.shared_waker.list_with_room(self.records.listed, replicas))
-
-    def is_borrowing(self, incarnation: int) -> bool:
-        """Whether a store has borrowed its stream, and would not share. Raises PyesdbError."""
-        return self.records.of(incarnation).is_borrowed and not self.shares(incarnation)
 
     def lacks_nodes(self, incarnation: int) -> bool:
         """Whether too few nodes run to give a new log of a store all its replicas."""
