@@ -1,13 +1,17 @@
 """A release that changes its handlers, and keeps its version, never mixes old and new rows."""
 
+import importlib
 import json
 import sqlite3
+import sys
 import time
 import uuid
 from collections.abc import Callable
 from contextlib import closing
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,6 +19,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import AsyncProjection, HandlersChanged, Projection, ProjectionGap
 from pyesdb.projections.checkpoints import code_trial
+from pyesdb.projections.checkpoints.losses import Losses
 from pyesdb.projections.one_store import check
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import declare, declare_orders, on, place
@@ -298,28 +303,13 @@ def test_changed_handlers_stop_until_the_version_is_raised(
     assert status.code == 1
     assert 'sales has the loss "code" in 5 stores' in status.err
     CALLS.stores.clear()
-    with pytest.raises(HandlersChanged, match=r"table sales.*`version`.*--accept-loss sales"):
+    with pytest.raises(HandlersChanged, match=r"table sales.*--accept-loss sales.*`version`"):
         shops.deploy(in_cents)
     assert CALLS.stores == []  # a restart repeats no check
     assert shops.totals() == [1] * 5
     assert shops.deploy(in_euros) == 5
     shops.deploy(in_cents, version=1)
     assert shops.totals() == [200] * 5
-
-
-def test_a_changed_method_that_a_handler_calls_stops_the_stores(local: Harness) -> None:
-    class Sales:
-        def convert(self, euros: int) -> int:
-            return euros
-
-        def sold(self, tx: Any, event: Any) -> None:
-            tx.execute(INSERT, (event.store, event.position, self.convert(event.json()["euros"])))
-
-    shops = open_shops(local)
-    shops.deploy(Sales().sold)
-    Sales.convert = lambda self, euros: euros * 100
-    with pytest.raises(HandlersChanged):
-        shops.deploy(Sales().sold)
 
 
 def test_an_edited_row_stops_only_its_store_until_a_rebuild(local: Harness) -> None:
@@ -347,6 +337,160 @@ def test_two_differing_stores_stop_the_stores_that_cannot_be_checked(
     shops.deploy_until_stopped(in_cents, shops.ids)
     assert sorted(CALLS.stores) == ["t-1", "t-1", "t-2", "t-2"]  # a difference needs two replays
     assert shops.totals() == [4, 1, 1, 4]
+
+
+def test_the_error_shows_a_row_only_to_its_own_store(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(code_trial, "EVENTS_MAX", 2 * code_trial.STORE_COST)
+    shops = open_shops(local)
+    shops.query("UPDATE sales SET amount = 77")
+    worker = shops.deploy_until_stopped(refactored, shops.ids)
+    errors = [entry.error for entry in worker.behind("sales")]
+    assert sorted("amount=" in error for error in errors) == [False, True, True]
+    assert all("edited or pruned" in error for error in errors)
+
+
+@pytest.mark.parametrize(
+    ("handler", "large_max", "checked"),
+    [(refactored, 9, 1), (in_cents, 9, 2), (refactored, 2, 0)],
+)
+def test_large_stores_are_checked_if_none_fits_the_budget(
+    local: Harness,
+    monkeypatch: pytest.MonkeyPatch,
+    handler: Any,
+    large_max: int,
+    checked: int,
+) -> None:
+    monkeypatch.setattr(code_trial, "EVENTS_MAX", 2)
+    monkeypatch.setattr(code_trial, "STORE_COST", 1)
+    monkeypatch.setattr(code_trial, "LARGE_STORE_MAX", large_max)
+    shops = Shops(local)
+    for store_id, count in zip(shops.ids, (5, 3, 4), strict=True):
+        shops.sell(store_id, count=count)
+    shops.deploy(in_euros)
+    CALLS.stores.clear()
+    if handler is in_cents:
+        shops.deploy_until_stopped(handler, shops.ids)
+    else:
+        shops.deploy(handler)
+    assert len(set(CALLS.stores)) == checked
+
+
+def test_the_smallest_large_store_is_chosen() -> None:
+    trial = code_trial.CodeTrial(lambda: "new")
+    losses = Losses().with_code(f"{code_trial.CODE_PREFIX}old")
+    sizes = {"huge": 300_000, "large": 90_000, "small": 30_000}
+    for store_id, position in [*sizes.items()] * 2:
+        row: Any = Mock(position=position, losses=losses, release=Mock(store=store_id))
+        assert trial.judge(row, is_comparable=True) == losses
+    assert list(filter(trial.is_chosen, sizes)) == ["small"]
+
+
+def use_digests_of_the_previous_release(shops: Shops) -> None:
+    shops.query(
+        "UPDATE pyesdb_checkpoint SET losses = replace(losses, ?, 'f')", code_trial.CODE_PREFIX
+    )
+
+
+def test_a_digest_of_the_previous_release_starts_no_check(local: Harness) -> None:
+    shops = open_shops(local)
+    use_digests_of_the_previous_release(shops)
+    assert shops.deploy(in_euros) == 0
+    assert shops.deploy(refactored) == 3
+
+
+@pytest.mark.parametrize("can_check", [True, False])
+def test_a_stop_of_the_previous_release_lasts_until_a_check_confirms_the_rows(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, can_check: bool
+) -> None:
+    shops = open_shops(local, 1)
+    shops.deploy_until_stopped(in_cents, shops.ids)
+    use_digests_of_the_previous_release(shops)
+    shops.sell()
+    with monkeypatch.context() as patch:
+        for limit in () if can_check else ("EVENTS_MAX", "LARGE_STORE_MAX"):
+            patch.setattr(code_trial, limit, 0)
+        with pytest.raises(HandlersChanged):
+            shops.deploy(in_cents)
+    shops.deploy(in_euros)
+    assert shops.totals() == [2]
+
+
+RATES = """
+RATE = 1
+class Rates:
+    rate = 1
+    def convert(self, euros): return euros * self.rate
+rates = Rates()
+def convert(euros): return euros * RATE
+"""
+
+
+@pytest.mark.parametrize(
+    ("imports", "amount"),
+    [
+        ("import till.rates", "till.rates.convert(1)"),
+        ("from till.rates import rates", "rates.convert(1)"),
+        ("from till.rates import Rates", "Rates().convert(1)"),
+        ("", "convert_later(1)"),
+    ],
+)
+def test_a_changed_helper_in_another_module_stops_the_stores(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, imports: str, amount: str
+) -> None:
+    def load(rates: str) -> Any:
+        (package / "rates.py").write_text(rates)
+        for name in "till", "till.rates", "till.handlers":
+            sys.modules.pop(name, None)
+        importlib.invalidate_caches()
+        importlib.import_module("till.rates")
+        return importlib.import_module("till.handlers").sold
+
+    (package := local.folder / "till").mkdir()
+    (package / "__init__.py").touch()
+    (package / "handlers.py").write_text(
+        f"{imports}\ndef convert_later(euros):\n    from till.rates import convert\n"
+        "    return convert(euros)\n"
+        f"def sold(tx, event): tx.execute({INSERT!r}, (event.store, event.position, {amount}))"
+    )
+    monkeypatch.syspath_prepend(local.folder)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    shops = Shops(local, 1)
+    shops.sell()
+    shops.deploy(load(RATES))
+    shops.deploy(load(f"{RATES}# a harmless edit"))
+    with pytest.raises(HandlersChanged):
+        shops.deploy(load(RATES.replace("= 1", "= 100")))
+
+
+@dataclass
+class Sold:
+    amount: int
+
+
+@pytest.mark.parametrize("way", ["worker", "catch_up"])
+def test_a_changed_upcaster_stops_the_store(local: Harness, way: str) -> None:
+    def deploy(factor: int) -> None:
+        types = pyesdb.EventTypes()
+        types.add(Sold, version=2)
+        types.upcast("Sold", from_version=1)(lambda data: {"amount": data["euros"] * factor})
+        sales = Projection("sales")
+        sales.setup(lambda tx: tx.execute(TABLE))
+        sales.owns("sales", store="shop", generated=["id"])
+        sales.on(Sold)(lambda tx, one: tx.execute(INSERT, (one.store, 0, one.body.amount)))
+        if way == "catch_up":
+            sales.catch_up(local.db.store("t-0", types=types), shops.path)
+        else:
+            worker = local.worker(types=types)
+            worker.projection(sales, into=shops.path)
+            worker.run_until_idle()
+
+    shops = Shops(local, 1)
+    shops.sell()
+    deploy(1)
+    with pytest.raises(HandlersChanged):
+        deploy(100)
 
 
 def test_a_new_store_needs_no_check_until_the_rollback(local: Harness) -> None:
@@ -503,7 +647,7 @@ def test_catch_up_stops_at_changed_handlers_until_they_are_accepted(kit: Kit) ->
         kit.catch_up(release())
     assert kit.status(release()).loss == "code"
     assert kit.status(declare_orders(kit)).error is None
-    with pytest.raises(pyesdb.DeadlineExceeded, match="Raise its `version`"):
+    with pytest.raises(pyesdb.DeadlineExceeded, match="raise its `version`"):
         kit.call(release().wait_for, kit.store, kit.target, 3, timeout=0)
     assert kit.call(release().accept_loss, "s", kit.target)
     kit.catch_up(release())

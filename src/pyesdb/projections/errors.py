@@ -30,7 +30,7 @@ class ProjectionGap(pyesdb.ConflictError):
 
 
 class HandlersChanged(pyesdb.ConflictError):
-    """Changed handlers give other rows than the stored ones. Raise the projection's `version`."""
+    """Changed handlers give other rows than the stored ones, which may also have been edited."""
 
     projection: str
     store: str

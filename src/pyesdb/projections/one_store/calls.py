@@ -6,6 +6,7 @@ from functools import partial
 lazy from concurrent.futures import ThreadPoolExecutor
 
 import pyesdb
+from pyesdb.api.for_workers import store_types
 from pyesdb.projections.checkpoints.examined_head import HeadSummary
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.drivers.target import Target, read_model
@@ -25,7 +26,9 @@ def open_call[C: ProjectorCall](
     summary: HeadSummary | None = None,
 ) -> AbstractContextManager[C]:
     """Prepare one call for a store. For `summary`, see `Origin`."""
-    create = partial(kind, projection.resolved(store.resolve), Origin(store, summary))
+    create = partial(
+        kind, projection.resolved(store.resolve, store_types(store)), Origin(store, summary)
+    )
     return access_model(target, create, is_async=projection.is_async)
 
 

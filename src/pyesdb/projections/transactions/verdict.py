@@ -217,12 +217,11 @@ def find_changed_code(declared: BaseProjection, row: CheckpointRow) -> HandlersC
     if not losses.stopped_code or declared.trial.code in losses.codes:
         return None
     return HandlersChanged(
-        f"Projection {name!r} has stopped in store {row.release.store!r}, because its "
-        f"handlers have changed, and give other rows in {losses.difference}. Raise its "
-        f"`version`, so that the rows are rebuilt. To see the rows, use --check {name} "
-        "(check()). If the difference has another cause, such as an edited row or a column "
-        f"that is missing from `generated`, keep the rows with --accept-loss {name} "
-        "(accept_loss()).",
+        f"Projection {name!r} has stopped in store {row.release.store!r}. Its code has changed, "
+        f"and a replay gives other rows in {losses.difference}. Either the rows were edited or "
+        "pruned, or the handlers now compute other values. To keep the rows and continue, use "
+        f"--accept-loss {name} (accept_loss()). To see all differences, use --check {name} "
+        "(check()). To replace the rows and any edits, raise its `version`.",
         projection=name,
         store=row.release.store,
     )
