@@ -17,8 +17,7 @@ from pyesdb.client.address import parse
 from pyesdb.client.database import open_server
 from pyesdb.cluster.admin import erasure
 from pyesdb.model.calls.queries import Examine
-from pyesdb.projections import AsyncProjection, Projection
-from pyesdb.projections.one_store import projector
+from pyesdb.projections import AsyncProjection, Projection, projector
 from pyesdb.runtime.concurrency import groups
 from pyesdb.runtime.concurrency.backoff import Backoff
 from tests.support.cluster.ports import free_ports

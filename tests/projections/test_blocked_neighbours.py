@@ -10,7 +10,7 @@ import pytest
 
 from pyesdb import NewEvent
 from pyesdb.projections.one_store import access
-from pyesdb.projections.transactions import setups
+from pyesdb.projections.transactions import open_model, setups
 from tests.support.projections.kits import LONGEST_S, TABLE, Kit
 from tests.support.projections.turns import POSTGRES, SHARED, Workers, on
 from tests.support.waiting import until
@@ -174,7 +174,7 @@ def test_forget_waits_for_a_workers_transaction(
     async def pause(**_: object) -> None:
         leave.set()
 
-    monkeypatch.setattr(access, "pause", pause)
+    monkeypatch.setattr(open_model, "pause", pause)
     monkeypatch.setattr(access, "FORGET_WAIT_S", LONGEST_S)
     turn = kit.pool.submit(worker.finish, worker.append("a", 1))
     try:

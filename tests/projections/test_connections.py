@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb.projections import HandlerFailed
-from pyesdb.projections.one_store import projector
+from pyesdb.projections.transactions.open_model import StopSignal
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import KINDS, SYNC, Kit
 from tests.support.waiting import reaches
@@ -146,7 +146,7 @@ def test_stop_is_safe_while_the_follower_is_being_dropped() -> None:
         told: Any = None
 
         @property
-        def _follower(self) -> Any:
+        def follower(self) -> Any:
             follower, self.told = self.told, None
             return follower
 
@@ -155,6 +155,6 @@ def test_stop_is_safe_while_the_follower_is_being_dropped() -> None:
 
     work: Any = Going()
     work.told = follower = Going()
-    projector.ProjectorCall.stop(work)
-    assert work.stopped
+    StopSignal.stop(work)
+    assert work._is_set
     assert follower.stopped

@@ -6,7 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb.projections import HandlerFailed
-from pyesdb.projections.one_store import projector as engine
+from pyesdb.projections import projector as engine
 from tests.support.projections.kits import WRONG, Kit
 from tests.support.waiting import reaches
 

@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 from pyesdb import DeadlineExceeded, NewEvent, select
-from pyesdb.projections import AsyncProjection, Projection, RebuildRefused
-from pyesdb.projections.one_store import projector
+from pyesdb.projections import AsyncProjection, Projection, RebuildRefused, projector
 from tests.support.clock import Clock
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, result_of

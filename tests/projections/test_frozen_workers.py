@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.projections.read_models import timeouts
+from pyesdb.projections.read_models import sessions, timeouts
 from tests.support.projections.kits import Kit
 from tests.support.projections.turns import POSTGRES, Workers, on
 from tests.support.waiting import equals, until
@@ -108,8 +108,8 @@ def test_each_transaction_and_lock_of_a_projector_has_keepalives(workers: Worker
     kit.catch_up(projection)
     kit.rebuild(projection)
     assert sources == ["session"] * 4
-    with kit.running(projector := projection.projector(kit.store, kit.target)) as run:
+    with kit.running(projection.projector(kit.store, kit.target)) as run:
         kit.until(lambda: equals(len(sources), 5), run)
-        if session := getattr(projector._call._model, "_lock_connection", None):
-            record(session)
+        for session in list(sessions._sessions.values()):
+            record(session._connection)
     assert set(sources) == {"session"}

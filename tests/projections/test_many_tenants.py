@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.projections.one_store import projector
+from pyesdb.projections import projector
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import Kit
 from tests.support.waiting import reaches

@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb.projections.many_stores import model_cache
-from pyesdb.projections.many_stores.open_model import OpenModel
+from pyesdb.projections.many_stores.cached_model import CachedModel
 from pyesdb.runtime.concurrency.blocking import finish
 from tests.support.projections.kits import LONGEST_S
 from tests.support.projections.turns import POSTGRES, SHARED, Turns, Workers, on
@@ -195,7 +195,7 @@ def test_a_connection_that_was_lost_while_idle_fails_no_store(workers: Workers) 
 
 @on("postgres")
 def test_a_rebuild_does_not_borrow_a_lost_connection(workers: Workers) -> None:
-    opened = OpenModel(workers.kit.url, is_async=False)
+    opened = CachedModel(workers.kit.url, is_async=False)
     first = finish(opened.lend("totals", "a"))
     assert finish(opened.lend("totals", "a")) is first
     workers.kit.rows(f"SELECT pg_terminate_backend({first.info.backend_pid}, 60000)")

@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from pyesdb.projections.one_store.rebuild import RebuildCall
+from pyesdb.projections.one_store.replay import Replay
 from tests.support.projections.kits import WRONG, Kit
 from tests.support.waiting import reaches
 
@@ -94,13 +94,13 @@ def test_a_rebuild_commits_the_events_that_arrived_before_its_lock(
     lite: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A worker may have projected them, and a reader may have waited for them."""
-    begin, totals = RebuildCall._begin_rebuild, list[int]()
+    begin, totals = Replay.begin, list[int]()
 
-    async def begin_late(call: RebuildCall) -> None:
+    async def begin_late(call: Replay) -> None:
         lite.append("a", 2)
         await begin(call)
 
-    monkeypatch.setattr(RebuildCall, "_begin_rebuild", begin_late)
+    monkeypatch.setattr(Replay, "begin", begin_late)
     lite.append("a", 1)
     lite.rebuild(lite.projection(), on_progress=lambda _, total: totals.append(total))
     assert set(totals) == {2}

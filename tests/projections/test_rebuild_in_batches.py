@@ -6,7 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb.projections import RebuildRefused
-from pyesdb.projections.one_store import rebuild
+from pyesdb.projections.one_store import replay
 from tests.support.projections.incidents import (
     add_users_note,
     count_notes,
@@ -62,10 +62,7 @@ def test_a_running_worker_completes_an_interrupted_rebuild(workers: Workers) -> 
 
 
 @on("psycopg")
-def test_it_completes_what_a_worker_has_taken_and_left(
-    workers: Workers, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(rebuild, "STALLED_S", 0.1)
+def test_it_completes_what_a_worker_has_taken_and_left(workers: Workers) -> None:
     kit, projection = workers.kit, with_wrong_total(workers.kit)
     turns, reported = workers.new(projection), list[int]()
 
@@ -106,7 +103,7 @@ def test_a_long_atomic_rebuild_names_the_option_once(
     lite: Kit, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     lite.rebuild(projection := with_wrong_total(lite))
-    monkeypatch.setattr(rebuild, "LONG_REBUILD_S", 0)
+    monkeypatch.setattr(replay, "LONG_REBUILD_S", 0)
     lite.rebuild(projection, atomic=False)
     assert not caplog.text
     lite.rebuild(projection)

@@ -197,7 +197,7 @@ def test_a_running_projector_has_not_missed_the_events_that_it_has_examined(lite
     with lite.running(projector) as run:
         lite.append("other", 1, type="Other")
         lite.until(
-            lambda: equals(getattr(getattr(projector._call, "_follower", 0), "position", 0), 1), run
+            lambda: equals(getattr(projector._stop.follower, "position", 0), 1), run
         )
         remove(lite, "other")
         position = lite.append("kept", 1).position

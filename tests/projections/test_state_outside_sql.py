@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb.projections import HandlerFailed, Projection, RebuildRefused
-from pyesdb.projections.one_store.access import ModelAccess
+from pyesdb.projections.transactions.open_model import OpenModel
 from tests.support.projections.kits import Kit
 from tests.support.projections.old_tables import drop_columns
 from tests.support.projections.owning import ORDERS, PLACE, create, declare, on, place, work
@@ -226,7 +226,7 @@ def test_a_late_mark_does_not_undo_the_work_of_another_worker(
     kit: Kit, monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
     cache = fill(kit)
-    transact = ModelAccess._transact
+    transact = OpenModel.transact
 
     async def let_another_worker_pass(access: Any, step: Any, *args: Any) -> Any:
         if "_mark_" in repr(step):
@@ -238,9 +238,9 @@ def test_a_late_mark_does_not_undo_the_work_of_another_worker(
         kit.db.remove_store("s", purge=True)
         kit.store = kit.db.create_store("s")
         kit.append("a", 1)
-    monkeypatch.setattr(ModelAccess, "_transact", let_another_worker_pass)
+    monkeypatch.setattr(OpenModel, "transact", let_another_worker_pass)
     cache.project(version=1)
-    assert ModelAccess._transact is transact
+    assert OpenModel.transact is transact
     assert cache.resets["s"] == {"version": 2, "purge": 3}[change]
 
 

@@ -16,10 +16,10 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import HandlerFailed, ProjectionSuperseded, RebuildRefused
-from pyesdb.projections.one_store.rebuild import RebuildCall
 from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed, StoreLag
 from pyesdb.worker.consumers.deploys import format_selector, is_superseded
+from pyesdb.worker.declaration import ProjectionPlan
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, counted, result_of
@@ -278,10 +278,10 @@ def test_the_command_passes_a_rebuilds_option_on(local: Harness, command: Comman
     fill(local, a="E")
     worker = release(local, 1)
     with patch.object(
-        RebuildCall, "rebuild", autospec=True, side_effect=RebuildCall.rebuild
+        ProjectionPlan, "rebuild", autospec=True, side_effect=ProjectionPlan.rebuild
     ) as rebuild:
         assert command(worker, "--rebuild", "counts", "--no-atomic").code == 0
-    assert rebuild.call_args.args[1].atomic is False
+    assert rebuild.call_args.args[3].atomic is False
     assert "needs --rebuild" in command(worker, "--no-atomic").err
 
 

@@ -13,7 +13,6 @@ from pyesdb import NewEvent, select
 from pyesdb.client.connection import RemoteConnection
 from pyesdb.engine.node.upkeep.commit_detector import CommitDetector
 from pyesdb.projections.one_store.rebuild import RebuildCall
-from pyesdb.projections.rebuilds.guard import RebuildGuard
 from pyesdb.server.access.rights import Identity
 from pyesdb.worker import scan
 from pyesdb.worker.consumers import polling
@@ -161,11 +160,11 @@ def test_a_rebuild_includes_an_event_that_follows_its_summary(
     close_stores(local.db)
     has_summary, take = list[bool](), RebuildCall._take_and_delete
 
-    async def append_once(call: RebuildCall, guard: RebuildGuard) -> object:
+    async def append_once(call: RebuildCall, replay: object) -> object:
         if not has_summary:
             local.db.store("t-0").append("s", NewEvent("E"))
         has_summary.append(call._origin.summary is not None)
-        return await take(call, guard)
+        return await take(call, replay)
 
     monkeypatch.setattr(RebuildCall, "_take_and_delete", append_once)
     # A watch that has just started also reports the files that this process has just written.

@@ -1,1 +1,1 @@
-"""A projection in a worker: many stores share a read model's connection and transactions."""
+"""The turns that run all batches. In a worker, many stores share connections and transactions."""

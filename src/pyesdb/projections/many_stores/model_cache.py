@@ -17,7 +17,7 @@ from pyesdb.platform.resources import get_descriptor_limit, get_memory_limit, re
 from pyesdb.projections.declaration import Stoppable
 from pyesdb.projections.drivers import sqlite
 from pyesdb.projections.drivers.target import ModelKey, Target
-from pyesdb.projections.many_stores.open_model import OpenModel
+from pyesdb.projections.many_stores.cached_model import CachedModel, ModelInUseError
 from pyesdb.projections.transactions.shielding import SERVER_S, ShieldedSteps, ThreadedSteps
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
@@ -60,16 +60,12 @@ def files_max() -> int:
     return min(FILES_MAX, descriptors // FILE_DESCRIPTORS, get_memory_limit() // 4 // FILE_BYTES)
 
 
-class ModelInUseError(Exception):
-    """Another turn of this worker uses the connection to a SQLite file, or has paused `setup`."""
-
-
 class _Entry:
     """An open read model, and the transactions that use it or wait for it."""
 
     __slots__ = ("is_dropped", "key", "mutex", "opened", "users")
 
-    def __init__(self, key: ModelKey, opened: OpenModel) -> None:
+    def __init__(self, key: ModelKey, opened: CachedModel) -> None:
         self.key = key
         self.opened = opened
         self.mutex = threading.Lock()
@@ -127,7 +123,7 @@ class ModelCache:
         self,
         key: ModelKey,
         target: Target,
-        transaction: Callable[[OpenModel], Coroutine[object, None, T]],
+        transaction: Callable[[CachedModel], Coroutine[object, None, T]],
         caller: Stoppable | None = None,
     ) -> T:
         """Run one transaction, on a thread if it would block the event loop.
@@ -152,7 +148,7 @@ class ModelCache:
         return await steps(step)
 
     async def _transact[T](
-        self, entry: _Entry, transaction: Callable[[OpenModel], Coroutine[object, None, T]]
+        self, entry: _Entry, transaction: Callable[[CachedModel], Coroutine[object, None, T]]
     ) -> T:
         if not entry.mutex.acquire(timeout=sqlite.BUSY_S):  # only a path has several users
             raise ModelInUseError
@@ -182,7 +178,7 @@ class ModelCache:
                     self._idle(key).discard(entry)
                     break
             else:
-                entry = _Entry(key, OpenModel(target, is_async=self._is_async))
+                entry = _Entry(key, CachedModel(target, is_async=self._is_async))
                 entries.append(entry)
             entry.users += 1
             return entry

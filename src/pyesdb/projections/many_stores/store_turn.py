@@ -34,10 +34,10 @@ Only `StoreTurn` assigns a step. The code that runs a step calls the method for 
 else 3. Step 6 comes first if the last handled event is not verified yet.
 """
 
-import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
+lazy import asyncio
 
 import pyesdb
 from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
@@ -48,7 +48,7 @@ from pyesdb.projections.transactions.checks import CheckpointChecks
 from pyesdb.projections.transactions.origin import BatchReader, Origin, Window
 from pyesdb.projections.transactions.verdict import Gap
 
-Error = Exception | asyncio.CancelledError
+type Error = Exception | asyncio.CancelledError
 """A handler raises CancelledError if it awaits a task that was cancelled."""
 
 
@@ -103,7 +103,7 @@ _FAILURE_KINDS: dict[Step, FailureKind] = {
 }
 
 
-_NO_EVENTS = Window(0, 0, ())
+NO_EVENTS = Window(0, 0, ())
 
 
 @dataclass(eq=False, slots=True)
@@ -123,7 +123,7 @@ class StoreTurn:
     is_alone: bool = False
     """Whether the store needs its own transaction, because a shared one has failed."""
     gap: Gap | None = None
-    window: Window = _NO_EVENTS
+    window: Window = NO_EVENTS
     reader: BatchReader | None = None
     _origin: Origin | None = None
 
@@ -191,7 +191,7 @@ class StoreTurn:
         self.progress.position = self.progress.highest_position = position
         window = self.window
         if position > window.after and window.removed.passed:
-            self.window = window = _NO_EVENTS  # its count is true only for the whole window
+            self.window = window = NO_EVENTS  # its count is true only for the whole window
         if position >= self.change.head:
             self.step = Step.DONE if position == self.change.head else Step.CHECK_HEAD
         elif window.after <= position < window.upto:

@@ -1,1 +1,1 @@
-"""A projector outside a worker: it projects one store, and holds that store's lock."""
+"""The calls for one store that run no batches: rebuild, check, `forget`, `status`, `wait_for`."""

@@ -3,13 +3,11 @@
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import (
-    CheckpointRow,
-    History,
-)
+from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
+from pyesdb.projections.checkpoints.dropped_tables import DropCheck
 from pyesdb.projections.checkpoints.failures import describe_error
 from pyesdb.projections.checkpoints.losses import Losses
-from pyesdb.projections.one_store.projector import ProjectorCall
+from pyesdb.projections.one_store.calls import StoreCall
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.transactions.erasures import add_erasures
 from pyesdb.projections.transactions.verdict import (
@@ -23,13 +21,23 @@ from pyesdb.projections.transactions.verdict import (
 from pyesdb.runtime.telemetry.spans import bookkeeping
 
 
-class StatusCall(ProjectorCall):
+class StatusCall:
     """Runs one call of `status`."""
+
+    def __init__(self, call: StoreCall) -> None:
+        self._declared = call.declared
+        self._name = call.name
+        self._store_id = call.store_id
+        self._origin = call.origin
+        self._opened = call.opened
+        self._checkpoint = call.checkpoint
+        self._checks = call.checks
+        self._drops = DropCheck(call.checkpoint)
 
     @bookkeeping
     async def status(self) -> ProjectionStatus:
         """The progress of the projection. The read model is not changed."""
-        row, dropped, renaming = await self._run(self._open_and_select(self._inspect))
+        row, dropped, renaming = await self._opened.peek(self._inspect)
         history = await self._origin.history()
         if row is None:
             head = await self._origin.head()

@@ -2,22 +2,14 @@
 
 import time
 from contextlib import suppress
-from functools import partial
 
 import pyesdb
 from pyesdb.model.durations import to_number
-from pyesdb.projections.checkpoints.checkpoint import (
-    REBUILD_PREFIX,
-    CheckpointRow,
-)
-from pyesdb.projections.errors import (
-    ProjectionGap,
-)
-from pyesdb.projections.one_store.projector import POLL_S, ProjectorCall
-from pyesdb.projections.rebuilds.automatic import (
-    follows_lifecycle,
-    is_set_back,
-)
+from pyesdb.projections.checkpoints.checkpoint import REBUILD_PREFIX, CheckpointRow, History
+from pyesdb.projections.errors import ProjectionGap
+from pyesdb.projections.one_store.calls import StoreCall
+from pyesdb.projections.one_store.replay import is_replaying
+from pyesdb.projections.rebuilds.automatic import follows_lifecycle, is_set_back
 from pyesdb.projections.transactions.erasures import ErasuresByType
 from pyesdb.projections.transactions.verdict import (
     Gap,
@@ -34,18 +26,28 @@ from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.spans import bookkeeping
 
+POLL_S = 0.002, 0.05
+"""The initial and maximum intervals at which `wait_for` polls the checkpoint."""
 GAP_CHECK_S = 0.5
 """`wait_for` may search this long for skipped events, even if its timeout is shorter."""
-_IS_FREE = "SELECT pg_try_advisory_xact_lock_shared(:key)"
 
 
-class WaitCall(ProjectorCall):
+class WaitCall:
     """Runs one call of `wait_for`."""
 
-    _erasures: ErasuresByType = None
-    _needed = 0
-    """The checkpoint must reach this position before another check can succeed."""
-    _gap: Gap | None = None
+    def __init__(self, call: StoreCall) -> None:
+        self._call = call
+        self._declared = call.declared
+        self._name = call.name
+        self._origin = call.origin
+        self._opened = call.opened
+        self._checkpoint = call.checkpoint
+        self._checks = call.checks
+        self._history = History(0, "")
+        self._erasures: ErasuresByType = None
+        self._needed = 0
+        """The checkpoint must reach this position before another check can succeed."""
+        self._gap: Gap | None = None
 
     @bookkeeping
     async def wait_for(self, position: int | None, timeout: pyesdb.Duration) -> None:
@@ -62,7 +64,7 @@ class WaitCall(ProjectorCall):
         self._history = await self._origin.history()
         self._erasures = await self._origin.read_erasures()
         while True:
-            stored = await self._run(self._open_and_select(self._checkpoint.read))
+            stored = await self._opened.peek(self._checkpoint.read)
             row = await self._carry_over(stored)
             if await self._has_reached(row, position, deadline):
                 return
@@ -75,7 +77,7 @@ class WaitCall(ProjectorCall):
                 delay = await self._explain_delay(row, position)
                 advice = f"{end} {delay}".strip() or "Check that it runs, or wait again."
                 raise self._deadline_error(row, gap, position, timeout_s, advice) from gap
-            if problem := self._model.wait_problem:
+            if problem := self._opened.model.wait_problem:
                 raise pyesdb.RequestError(
                     f"Projection {self._name!r} has not reached position {position}. {problem}"
                 ) from gap
@@ -156,7 +158,7 @@ class WaitCall(ProjectorCall):
                 "Check that a worker serves this store and writes to this read model. If it cannot "
                 "open or set up the read model, the error is in its log and in Worker.status()."
             )
-        if await self._is_replaying():
+        if await is_replaying(self._call):
             return "A rebuild or a check of this store is running. Wait until it has ended."
         if row.failure is not None:
             return f"Its last attempt has failed with {row.failure.error}"
@@ -172,25 +174,6 @@ class WaitCall(ProjectorCall):
         if row.position >= position:
             return "Another release has run, and may have skipped events. Wait longer."
         return ""
-
-    async def _is_replaying(self) -> bool:
-        """Whether a rebuild or a check holds its lock. Its checkpoint is not committed yet."""
-        model = self._model
-
-        async def try_lock() -> bool:
-            try:
-                await model.open(reading=True)
-                if model.dialect.is_file:
-                    return await model.lock(self._replay_lock, self._store_id)
-                await self._find_scope()
-                key = self._to_lock_key(self._replay_lock)
-                return (await self._select(partial(model.fetch, _IS_FREE, key=key)))[0]
-            finally:
-                await self._shield(model.close())
-
-        with suppress(Exception):  # the caller has a more important error
-            return not await self._run(try_lock())
-        return False
 
     def _deadline_error(
         self,
@@ -218,7 +201,7 @@ class WaitCall(ProjectorCall):
         """
         if checkpoint >= position:
             return None
-        async with self._open_follower(checkpoint) as follower:
+        async with self._call.follow(self._history, checkpoint) as follower:
             event = await result_of(follower.get(0))
             if event is not None:
                 return event.position if event.position <= position else None

@@ -32,3 +32,9 @@ class RebuildRequest:
         for name, value in ("atomic", self.atomic), ("accept_loss", self.accept_loss):
             if type(value) is not bool:
                 raise pyesdb.RequestError(f"{name} must be True or False, not {value!r:.60}.")
+
+
+def report_progress(on_progress: OnProgress | None, done: int, total: int) -> None:
+    """Call `on_progress`, if there is one."""
+    if on_progress is not None:
+        on_progress(min(done, total), total)
