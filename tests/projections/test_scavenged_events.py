@@ -97,7 +97,12 @@ def test_a_new_build_on_a_scavenged_store_only_warns(
     assert kit.rebuild(kit.projection(batch=1)).loss is None
     [(text,)] = kit.rows("SELECT losses FROM pyesdb_checkpoint")
     losses = decode_losses(text)
-    assert (losses.lacked, losses.kind, losses.start, losses.excused) == (4, None, 0, None)
+    assert (losses.build.lacked, losses.kind, losses.build.start, losses.build.excused) == (
+        4,
+        None,
+        0,
+        None,
+    )
 
 
 @pytest.mark.parametrize("how", ["catch_up", "worker"])
@@ -196,9 +201,7 @@ def test_a_running_projector_has_not_missed_the_events_that_it_has_examined(lite
     projector = projection.projector(lite.store, lite.target)
     with lite.running(projector) as run:
         lite.append("other", 1, type="Other")
-        lite.until(
-            lambda: equals(getattr(projector._stop.follower, "position", 0), 1), run
-        )
+        lite.until(lambda: equals(getattr(projector._stop.follower, "position", 0), 1), run)
         remove(lite, "other")
         position = lite.append("kept", 1).position
         projection.wait_for(lite.store, lite.target, position, timeout=LONGEST_S)

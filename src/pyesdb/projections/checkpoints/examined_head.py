@@ -31,7 +31,7 @@ def is_confirmed(row: CheckpointRow, summary: HeadSummary | None) -> bool:
         return False
     if (event_id := summary.last_ids.get(row.handled.position)) is not None:
         return event_id.hex() == row.handled.id
-    return row.losses.examined == digest_head(row, summary)
+    return row.losses.build.examined == digest_head(row, summary)
 
 
 def digest_head(row: CheckpointRow, summary: HeadSummary) -> str:

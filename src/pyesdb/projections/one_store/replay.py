@@ -109,7 +109,7 @@ class Replay:
                 events = [event for event in window.events if event.position <= head]
                 if on_events is not None:
                     on_events(events)
-                await call.opened.run(self._handle(events, row.losses.repeated))
+                await call.opened.run(self._handle(events, row.losses.build.repeated))
                 if not handled.position:
                     losses = losses.before_first_event(window.removed)
                 handled = handled.after_batch(events)

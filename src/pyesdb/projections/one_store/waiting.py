@@ -92,7 +92,7 @@ class WaitCall:
         if row is None or goes_back(declared, row):  # that name has yet to start
             return None
         # Another release may ignore these erasures, as 0.6.0 did, which recorded no digest.
-        is_own = row.losses.codes and is_current(declared, row.release)
+        is_own = row.losses.trial.codes and is_current(declared, row.release)
         facts = StoreFacts(self._history, self._erasures if is_own else None)
         current = carry_over(declared, row, facts)
         if not isinstance(current, Stopped):
@@ -162,8 +162,10 @@ class WaitCall:
             return "A rebuild or a check of this store is running. Wait until it has ended."
         if row.failure is not None:
             return f"Its last attempt has failed with {row.failure.error}"
-        if row.owner.startswith(REBUILD_PREFIX) and row.losses.start:
-            return f"A rebuild in batches has begun, and must reach position {row.losses.start}."
+        if row.owner.startswith(REBUILD_PREFIX) and row.losses.build.start:
+            return (
+                f"A rebuild in batches has begun, and must reach position {row.losses.build.start}."
+            )
         match judge(self._declared, row, StoreFacts(self._history, has_checked_release=True)):
             case Rebuild():
                 return row.losses.refusal or "Its rows are outdated, so a worker must rebuild them."

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow
-from pyesdb.projections.checkpoints.losses import Losses
+from pyesdb.projections.checkpoints.losses import Losses, Traces
 from pyesdb.projections.owned.resolving import resolve_rows
 from pyesdb.projections.owned.rows import OwnedRows
 from pyesdb.projections.ownership import Ownership
@@ -32,15 +32,15 @@ def add_traces(losses: Losses, rows: OwnedRows, *, has_rows: bool) -> Losses:
     """Return the checkpoint's record with the store's current values."""
     tables = [table for table in rows.tables if table.declaration.value]
     values = tuple((table.declaration.key, _encode(table.value)) for table in tables)
-    return replace(losses, values=values, has_had_rows=losses.has_had_rows or has_rows)
+    return replace(losses, traces=Traces(values, losses.traces.has_had_rows or has_rows))
 
 
 def lacks_traces(ownership: Ownership, losses: Losses) -> bool:
     """Whether a removal may need a record that is missing. A plain column needs none."""
     for owned in ownership.owned:
-        if owned.value and owned.key not in dict(losses.values):
+        if owned.value and owned.key not in dict(losses.traces.values):
             return True
-        if len(owned.path) > 1 and not losses.has_had_rows:
+        if len(owned.path) > 1 and not losses.traces.has_had_rows:
             return True
     return False
 
@@ -49,7 +49,7 @@ async def resolve_recorded_rows(
     ownership: Ownership, checkpoint: Checkpoint, row: CheckpointRow | None
 ) -> OwnedRows:
     """Like `resolve_rows`, by the values with which the rows were built."""
-    if row is None or not row.losses.values:
+    if row is None or not row.losses.traces.values:
         return await resolve_rows(ownership, checkpoint)
     # A new tenant may have got a freed number. It has started only if no row had that number.
     others = await checkpoint.read_handled(checkpoint.name)
@@ -57,11 +57,11 @@ async def resolve_recorded_rows(
         pair
         for other in others
         if other.history.began > row.history.began
-        for pair in other.losses.values
+        for pair in other.losses.traces.values
     }
     values = {
         key: None if (key, text) in taken else _DECODERS[text[0]](text[1:])
-        for key, text in row.losses.values
+        for key, text in row.losses.traces.values
     }
     rows = await resolve_rows(ownership, checkpoint, values)
     if None not in values.values() and not await rows.exist():

@@ -39,7 +39,7 @@ def add_erasures(declared: BaseProjection, row: CheckpointRow, by_type: Erasures
     losses = row.losses
     if not (by_type and row.handled.position):
         return losses
-    known = losses.erasures
+    known = losses.build.erasures
     # a removed handler has still built rows
     selections = {declared.selection(), *row.builders}
     times = [known, *(find_erasures(selection, by_type) for selection in selections)]
@@ -50,4 +50,4 @@ def add_erasures(declared: BaseProjection, row: CheckpointRow, by_type: Erasures
         losses = losses.with_outdated(WAS_ERASED)
     if latest.archived > known.archived or (is_changed and not is_automatic):
         losses = replace(losses, has_erased_data=True)
-    return replace(losses, erasures=latest)
+    return losses.with_build(erasures=latest)

@@ -41,7 +41,7 @@ class InsertCheck:
         if not (self._types and ownership.owned):
             return False
         is_proven = all(owned in ownership.proven for owned in ownership.owned if owned.path)
-        is_routine = losses.has_had_rows and self._types <= ownership.observed_types
+        is_routine = losses.traces.has_had_rows and self._types <= ownership.observed_types
         return not (is_proven or is_routine) or lacks_traces(ownership, losses)
 
     async def start(self, rows: OwnedRows | None) -> None:

@@ -100,7 +100,7 @@ def judge(declared: BaseProjection, row: CheckpointRow | None, facts: StoreFacts
         return Stopped("gap", facts.gap.error)
     if not (facts.has_checked_release or is_current(declared, row.release)):
         return TakeOver("release")
-    if declared.trial.code not in row.losses.codes:
+    if declared.trial.code not in row.losses.trial.codes:
         return _judge_unknown_code(declared, row)
     if row.failure is not None and row.failure.kind == "setup":
         return TakeOver("setup")
@@ -133,7 +133,7 @@ def _find_rebuild_reason(
 
 def _judge_unknown_code(declared: BaseProjection, row: CheckpointRow) -> TryCode | Stopped:
     stop = find_changed_code(declared, row)
-    if stop and row.losses.stopped_code == declared.trial.code:
+    if stop and row.losses.trial.stopped_code == declared.trial.code:
         return Stopped("code", stop)
     return TryCode(stop)
 
@@ -172,14 +172,13 @@ def _move_to_restored_store(
         Use(use.selection, use.until and min(use.until, position)) for use in row.release.uses
     )
     release = replace(row.release, uses=uses)
-    losses = replace(
-        row.losses,
-        start=min(row.losses.start, shared),
-        repeated=min(row.losses.repeated, shared),
+    losses = row.losses.with_build(
+        start=min(row.losses.build.start, shared),
+        repeated=min(row.losses.build.repeated, shared),
         lacked=0,  # that count says nothing about another branch of the history
     )
-    if facts.removed is not None and facts.removed < row.losses.lacked:
-        losses = replace(losses.with_outdated(_HAS_RETURNED), lacked=facts.removed)
+    if facts.removed is not None and facts.removed < row.losses.build.lacked:
+        losses = losses.with_outdated(_HAS_RETURNED).with_build(lacked=facts.removed)
     elif declared.reset_hook and not row.is_new:
         losses = losses.with_outdated(_MAY_HAVE_EFFECTS)
     return replace(
@@ -214,11 +213,11 @@ def find_changed_code(declared: BaseProjection, row: CheckpointRow) -> HandlersC
     """
     losses = row.losses
     name = declared.name
-    if not losses.stopped_code or declared.trial.code in losses.codes:
+    if not losses.trial.stopped_code or declared.trial.code in losses.trial.codes:
         return None
     return HandlersChanged(
         f"Projection {name!r} has stopped in store {row.release.store!r}. Its code has changed, "
-        f"and a replay gives other rows in {losses.difference}. Either the rows were edited or "
+        f"and a replay gives other rows in {losses.trial.difference}. Either the rows were edited or "
         "pruned, or the handlers now compute other values. To keep the rows and continue, use "
         f"--accept-loss {name} (accept_loss()). To see all differences, use --check {name} "
         "(check()). To replace the rows and any edits, raise its `version`.",
