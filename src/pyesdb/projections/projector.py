@@ -212,7 +212,8 @@ class ProjectorCall:
         window = await reader.read(self._call.declared.batch, wait.take(), _is_unreachable)
         if window.upto > window.after:
             wait.reset()
-        opened.model.check_file()
+        else:  # a transaction would check this itself
+            opened.model.check_file()
         return window
 
     async def _project(self, window: Window) -> None:

@@ -35,7 +35,7 @@ else 3. Step 6 comes first if the last handled event is not verified yet.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 lazy import asyncio
 
@@ -126,11 +126,11 @@ class StoreTurn:
     window: Window = NO_EVENTS
     reader: BatchReader | None = None
     _origin: Origin | None = None
+    id: str = field(init=False)
+    """The store's id."""
 
-    @property
-    def id(self) -> str:
-        """The store's id."""
-        return self.change.store_id
+    def __post_init__(self) -> None:
+        self.id = self.change.store_id
 
     @property
     def origin(self) -> Origin:
