@@ -211,13 +211,13 @@ def find_changed_code(declared: BaseProjection, row: CheckpointRow) -> HandlersC
 
     A digest includes the Python version and settings, which an operator's shell may not share.
     """
-    losses = row.losses
+    trial = row.losses.trial
     name = declared.name
-    if not losses.trial.stopped_code or declared.trial.code in losses.trial.codes:
+    if not trial.stopped_code or declared.trial.code in trial.codes:
         return None
     return HandlersChanged(
         f"Projection {name!r} has stopped in store {row.release.store!r}. Its code has changed, "
-        f"and a replay gives other rows in {losses.trial.difference}. Either the rows were edited or "
+        f"and a replay gives other rows in {trial.difference}. Either the rows were edited or "
         "pruned, or the handlers now compute other values. To keep the rows and continue, use "
         f"--accept-loss {name} (accept_loss()). To see all differences, use --check {name} "
         "(check()). To replace the rows and any edits, raise its `version`.",
