@@ -216,6 +216,7 @@ class Change:
     def _repeat(self, request: Request | None) -> None:
         """Repeat a request while it is refused for a reason that passes, as an operator would."""
         end = time.monotonic() + STEP_S
+        report_at = time.monotonic() + START_S
         while request is not None:
             try:
                 with pyesdb.open(self.nodes.address()) as db:
@@ -224,6 +225,9 @@ class Change:
             except (*OUTAGES, ConflictError) as error:
                 if time.monotonic() > end:
                     raise Broken(f"a request is refused for {STEP_S:.0f} s: {error}") from error
+                if time.monotonic() > report_at:
+                    self._say(f"         {time.strftime('%X')} still refused: {error}")
+                    report_at += START_S
                 time.sleep(1)
 
     def wait(self, what: str, is_done: Callable[[], bool], seconds: float = STEP_S) -> None:
