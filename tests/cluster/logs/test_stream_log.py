@@ -204,6 +204,24 @@ def test_a_replica_that_is_behind_its_log_stays_behind_when_the_log_state_change
     run(test)
 
 
+def test_a_replica_that_was_ahead_of_its_log_loses_that_error_when_it_must_be_copied(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Callers would get the error, instead of being told to try again."""
+
+    async def test() -> None:
+        store = Store(Server(10))
+        store.others = {"b": LogProgress(1, 10)}
+        store.log.start(2, 20, store.deliver)
+        await until(lambda: store.log.status.state is State.SHORT)
+        store.others = {"b": LogProgress(4, 40, 4)}
+        await until(lambda: store.log.status.state is State.BEHIND)
+        assert store.log.status.error is None
+
+    monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", -1.0)
+    run(test)
+
+
 def test_one_stale_answer_after_an_outage_does_not_count_as_a_lost_log(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
