@@ -70,6 +70,7 @@ def test_each_form_of_a_look_up_is_refused(kit: Kit) -> None:
         "UPDATE orders SET n = price FROM products WHERE products.id = orders.id",
         "WITH p AS (SELECT id FROM products) DELETE FROM orders WHERE id IN (SELECT id FROM p)",
         "SELECT n FROM highest",
+        "SELECT count(*) FROM highest",
     ):
         with pytest.raises(RequestError, match=REFUSAL):
             kit.catch_up(declare_orders(kit, statement))
@@ -142,6 +143,7 @@ def test_a_handler_may_read_other_tables_and_mention_this_one(kit: Kit) -> None:
         "SELECT 'from products' FROM tags -- not from products",
         "SELECT 1 FROM rates WHERE 1 IS DISTINCT FROM products",
         "WITH products AS (SELECT n FROM orders) SELECT n FROM products",
+        "WITH products AS (SELECT DISTINCT n FROM orders) SELECT count(*) FROM products",
     )
     kit.catch_up(orders)
     assert check(kit, orders).ok
@@ -167,6 +169,15 @@ def test_foreign_keys_and_triggers_may_read_the_table(kit: Kit) -> None:
     kit.catch_up(orders)
     kit.rebuild(orders)
     assert kit.rows("SELECT id, n FROM orders") == [("s/1", 12)]
+
+
+@TRACERS
+def test_a_table_that_a_pattern_declares_may_refer_to_the_table(kit: Kit) -> None:
+    start(kit, ORDERS, "CREATE TABLE log_1 (id TEXT REFERENCES products)")
+    orders = declare_orders(kit, "INSERT INTO log_1 VALUES (:id)")
+    orders.also_writes("log_*")
+    kit.catch_up(orders)
+    assert count(kit, "log_1") == 2
 
 
 @DATABASES

@@ -76,7 +76,10 @@ async def _list_from_columns(ownership: Ownership, model: ReadModel, reads: Read
     if not columns:
         return []
     objects = {name for (name,) in await model.fetch_all(_TRIGGERS_AND_VIEWS)}
-    related = ownership.listed | ownership.referrers
+    # a count of a common table expression's rows is reported as a read without a column
+    common_tables = {read.source for read in reads.columns} - objects
+    columns = [read for read in columns if read.column or read.table not in common_tables]
+    related = allowed | ownership.referrers
     catalog = Catalog(model)
     names: list[Name] = []
     for table, column, source in columns:
