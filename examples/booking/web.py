@@ -54,6 +54,8 @@ def close_hall(request: Request, hall: str) -> None:
     free_places.forget(store_id, read_model(store_id))
     if SALES_URL:
         sales.forget(store_id, SALES_URL)
+    with suppress(pyesdb.StoreNotFound):  # while a store is in the trash, no new hall gets its id
+        request.app.state.db.erase_from_trash(store_id, keep_backups=True)
 
 
 @app.put("/halls/{hall}/courses/{course}")
