@@ -46,7 +46,19 @@ class Break(NamedTuple):
     """That step for this program: a file of the release, a text in it, and its replacement."""
 
 
-BREAKS: list[Break] = []
+FORGET_HALL = "        sales.forget(store_id, SALES_URL)\n"
+ERASE_HALL = """\
+    with suppress(pyesdb.StoreNotFound):
+        request.app.state.db.erase_from_trash(store_id, keep_backups=True)
+"""
+BREAKS: list[Break] = [
+    Break(
+        "examples/booking",
+        "test_a_hall_that_is_deleted_and_created_again",
+        "call each projection's `forget`, and then `erase_from_trash(ID, keep_backups=True)`",
+        [("examples/booking/web.py", FORGET_HALL, FORGET_HALL + ERASE_HALL)],
+    ),
+]
 
 Program = Callable[[Path, pytest.FixtureRequest], None]
 """Runs in an empty folder, with a copy of the release's files. It fails with an AssertionError."""
