@@ -76,7 +76,7 @@ def _catch_up(side: Side, load: Load) -> None:
         reads = side.catch_up()
         load.busy_s += time.perf_counter() - began
         if reads:
-            side.finish()
+            side.wait_until_idle()
     report(f"{side.folder.name}: {load.cpu_ms:.1f} ms with the catch-up of {reads:,} replicas")
 
 

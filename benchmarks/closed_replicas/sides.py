@@ -132,8 +132,12 @@ class Side(Application):
         costs.elapsed_s += after.elapsed_s - before.elapsed_s
 
     def finish(self) -> None:
-        """Wait until the acks of the last commands are stored, and the bucket has everything."""
+        """Wait until the acks of the last commands are stored, and the nodes are idle."""
         time.sleep(ACK_DELAY_MAX_S)
+        self.wait_until_idle()
+
+    def wait_until_idle(self) -> None:
+        """Wait until the nodes are idle, and the bucket has all changes."""
         self.settle(_AUDIT_S)
         if self.setup.has_backup:
             ended = time.monotonic()
