@@ -29,6 +29,7 @@ COMMANDS = 4
 """The followers catch up after this many commands for each tenant."""
 PATIENCE_S = 120
 _CATCH_UP_THREADS, _CATCH_UPS_MAX, _AUDIT_S = 8, 5, 60
+_LOG_LINES = 20
 _COUNTS = struct.Struct("2q")
 """`struct counts` of counter.c."""
 _HERE = Path(__file__).parent
@@ -190,6 +191,12 @@ class Side(Application):
                     files.add(descriptor.readlink())
         return sum(file.match("stores/tenant-*/store.db") for file in files)
 
+    def print_logs(self) -> None:
+        """Print the end of each node's log, because the folder is deleted."""
+        for node in self.cluster.nodes:
+            for line in node.log.read_text("utf-8", "replace").splitlines()[-_LOG_LINES:]:
+                print(self.folder.name, node.name, line, file=sys.stderr)
+
     def audit(self) -> None:
         """Raise unless the stores and rows are exact, and all replicas of each store are equal."""
         self.ask("audit", _AUDIT_S)
@@ -245,9 +252,14 @@ def start(setups: Mapping[str, Setup]) -> Generator[dict[str, Side]]:
     with tempfile.TemporaryDirectory(prefix="bench-") as root, ExitStack() as stack:
         os.chmod(root, 0o755)  # as root, PostgreSQL runs under its own account
         sides = {name: Side(stack, Path(root, name), setup) for name, setup in setups.items()}
-        on_each(sides, Side.run_first_pass)
-        yield sides
-        on_each(sides, Side.audit)
+        try:
+            on_each(sides, Side.run_first_pass)
+            yield sides
+            on_each(sides, Side.audit)
+        except Exception:
+            for side in sides.values():
+                side.print_logs()
+            raise
 
 
 def order_of(names: Sequence[str], number: int) -> Sequence[str]:
