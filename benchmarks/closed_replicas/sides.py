@@ -149,6 +149,8 @@ class Side(Application):
         age_s = time.monotonic() - until
         status = operations.backup_status(self.db)
         if status.error:
+            if age_s < PATIENCE_S:  # the next round may succeed
+                return False
             raise RuntimeError(f"the backup fails: {status.error}")
         return status.running and not status.waiting and status.lag < age_s
 
