@@ -422,11 +422,11 @@ def test_expiry_is_checked_again_after_a_concurrent_recovery(
     clock.move(seconds=60)
     real = trash.reconcile.erase
 
-    def late(*args: Any) -> None:
+    def late(*args: Any, **options: Any) -> None:
         monkeypatch.undo()
         db.recover_store("a")
         db.remove_store("a")
-        real(*args)
+        real(*args, **options)
 
     monkeypatch.setattr(trash.reconcile, "erase", late)
     core(db).expire_trash()

@@ -274,6 +274,8 @@ def test_a_batch_of_a_run_notices_an_erasure(
         club.redact("ada")
         club.join("eve")
         local.until(lambda: equals(club.names(), ["-", "bob", "cy", "dan", "eve"]))
+        club.join("fay")  # so that the stop must end a follower that is older than the rebuild
+        local.until(lambda: "fay" in club.names())
 
 
 @pytest.mark.parametrize("erasure", ["redaction", "person"])

@@ -190,7 +190,7 @@ class ProjectorCall:
             return call.is_stopped() or (head is not None and self._position >= head)
 
         while not is_done():
-            async with call.follow(self._progress.history, self._position) as follower:
+            async with call.open_follower(self._progress.history, self._position) as follower:
                 reader = BatchReader(follower)
                 while not is_done():
                     if head is None:

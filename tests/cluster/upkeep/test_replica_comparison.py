@@ -54,7 +54,7 @@ def setting(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(
         replica_comparison,
         "read_idle_state",
-        lambda *_: Mock(entry=setting.entry) if setting.entry else None,
+        lambda *_: Mock(received=setting.entry) if setting.entry else None,
     )
     setting.start()
     assert not setting.comparison.is_finished
@@ -66,7 +66,7 @@ def test_a_replica_that_is_ahead_of_its_log_keeps_the_comparison_open_until_it_h
 ) -> None:
     assert not setting.is_finished()
     setting.now = 100 * LEADER_S
-    setting.runtime = Mock(health=Mock(is_halted=False, problem=None), applier=Mock(newest_entry=5))
+    setting.runtime = Mock(health=Mock(is_halted=False, problem=None), received_entry=5)
     assert not setting.is_finished()
     setting.runtime.health.is_halted = True
     assert setting.is_finished()

@@ -40,17 +40,20 @@ class StoreCall:
         self._selector = declared.selector()
 
     @asynccontextmanager
-    async def follow(self, history: History, after: int) -> AsyncGenerator[EitherFollower]:
+    async def open_follower(self, history: History, after: int) -> AsyncGenerator[EitherFollower]:
         """Open a follower of the selected events, which a stop ends."""
         stop = self.opened.stop
         async with self.origin.follow(self._selector, to_read_cursor(history, after)) as follower:
+            outer = stop.follower  # a run's follower stays open during its rebuild
             stop.follower = follower
             try:
                 if stop.is_set():  # stopped before the follower existed
                     follower.stop()
                 yield follower
             finally:
-                stop.follower = None
+                stop.follower = outer
+                if outer is not None and stop.is_set():
+                    outer.stop()
 
 
 @contextmanager

@@ -73,7 +73,7 @@ class Replay:
 
     async def scan_for_losses(self, head: int) -> None:
         """A refusal in the replay would come too late, after a hook or a commit."""
-        async with self._call.follow(self._history, 0) as follower:
+        async with self._call.open_follower(self._history, 0) as follower:
             reader = BatchReader(follower)
             while follower.position < head and not self.guard.lacks_events:
                 window = await reader.read(self._call.declared.batch, 0)
@@ -96,7 +96,7 @@ class Replay:
         losses = row.losses
         examined = 0
         warn_at = time.monotonic() + LONG_REBUILD_S
-        async with call.follow(self._history, 0) as follower:
+        async with call.open_follower(self._history, 0) as follower:
             reader = BatchReader(follower)
             while examined < head:
                 if call.is_stopped():

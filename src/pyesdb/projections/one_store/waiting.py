@@ -203,7 +203,7 @@ class WaitCall:
         """
         if checkpoint >= position:
             return None
-        async with self._call.follow(self._history, checkpoint) as follower:
+        async with self._call.open_follower(self._history, checkpoint) as follower:
             event = await result_of(follower.get(0))
             if event is not None:
                 return event.position if event.position <= position else None
