@@ -169,7 +169,7 @@ def catalog(scene: Scene) -> None:
             scene.close()
 
 
-MARKER = [f"{error}: names pyesdb.json" for error in ("Corrupt", "StoreFailed")]
+MARKER = [f"{error}: names pyesdb.json" for error in ("Corrupt", "NewerFormat", "StoreFailed")]
 
 
 @entry("A bit flips in the marker (pyesdb.json)", *MARKER, then=BACK)
