@@ -61,6 +61,7 @@ def restart(
         apply(follower, entries)
 
     monkeypatch.setattr(LogFollower, "apply", apply_later)
+    monkeypatch.setattr(LogFollower, "keep_or_apply", apply_later)
     nodes.open()
     with ExitStack() as stack:
         served = Served(nodes, stack)
