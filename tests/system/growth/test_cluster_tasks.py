@@ -82,7 +82,7 @@ def truncate(tenants: Tenants) -> None:
 
 TASKS = (
     "age", "balance logs", "clock", "compare nodes", "compare replicas", "disk", "erasure",
-    "health", "idle", "log scrubbing", "lost logs", "members", "move logs", "overview",
+    "health", "idle", "lingering", "log scrubbing", "lost logs", "members", "move logs", "overview",
     "ready streams", "refresh", "resize", "scrubbing", "sleeping", "trash", "trash replicas",
     "truncation", "vanished", "zones",
 )  # fmt: skip

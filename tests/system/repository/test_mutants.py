@@ -70,7 +70,7 @@ def test_a_change_that_cannot_be_applied_is_an_error(
     ("function", "fragment", "replacement", "written"),
     [
         ("drop_acked", "consumer = ?", "consumer IS NOT ?", "AND consumer IS NOT ? AND"),
-        ("_CLAIM", "AND owner = :owner", "AND owner <> :owner", "\nWHERE name = :name AND store"),
+        ("_TAKE", "SET owner = :owner", "SET owner = owner", "\nWHERE name = :name AND store"),
         ("StreamState", "EXISTS =", "A_COPY =", '\n    A_COPY = "exists"\n'),
         ("StreamState.EXISTS", '"exists"', '"is there"', '\n    EXISTS = "is there"\n'),
         (

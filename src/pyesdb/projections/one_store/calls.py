@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 lazy from concurrent.futures import ThreadPoolExecutor
 
 import pyesdb
-from pyesdb.api.for_workers import store_types
 from pyesdb.projections.checkpoints.checkpoint import Checkpoint, History, new_owner
 from pyesdb.projections.checkpoints.examined_head import HeadSummary
 from pyesdb.projections.declaration import BaseProjection
@@ -15,6 +14,7 @@ from pyesdb.projections.transactions.checks import CheckpointChecks
 from pyesdb.projections.transactions.open_model import OpenModel, StopSignal
 from pyesdb.projections.transactions.origin import EitherFollower, Origin, to_read_cursor
 from pyesdb.runtime.concurrency.blocking import finish, run_inline
+lazy from pyesdb.api.for_workers import store_types
 lazy from pyesdb.projections.transactions.shielding import SERVER_S, ShieldedSteps, ThreadedSteps
 
 
