@@ -31,6 +31,7 @@ def node(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Any:
         periods.raft_group = "shared"
     handle = nodes.databases[2].create_store("shop")
     node = node_of(nodes.databases[2])
+    nodes.replications[2].placement.is_home = lambda _: True  # so that no entry waits
     runtime = node.runtime(handle.id, 30)  # held, so that this entry need not start a runtime
     write(nodes, runtime.store_id)
     return node

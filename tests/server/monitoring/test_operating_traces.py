@@ -111,16 +111,16 @@ def test_no_error_of_a_tracing_library_fails_a_call(
 def test_polls_and_bookkeeping_start_no_trace(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    traces, projection, begin = Traces(monkeypatch), Projection("orders"), Checkpoint.read
+    traces, projection, begin = Traces(monkeypatch), Projection("orders"), Checkpoint.insert
     projection.on("E")(lambda *_: None)
 
-    async def read_with_a_span(*arguments: Any, **options: Any) -> Any:
-        with traces.span("SELECT"):  # as an instrumented driver does
+    async def insert_with_a_span(*arguments: Any, **options: Any) -> Any:
+        with traces.span("INSERT"):  # as an instrumented driver does
             statements.append(1)
             return await begin(*arguments, **options)
 
     statements: list[int] = []
-    monkeypatch.setattr(Checkpoint, "read", read_with_a_span)
+    monkeypatch.setattr(Checkpoint, "insert", insert_with_a_span)
     with closing(Serving(pyesdb.open(tmp_path / "data"))) as server, pyesdb.open(server.url) as db:
         store, worker = db.create_store("acme", record_traceparent=True), Worker(db, prefix="acme")
         worker.consumer("mail", pyesdb.select.everything)(lambda *_: None)
@@ -131,7 +131,7 @@ def test_polls_and_bookkeeping_start_no_trace(
         worker.run_until_idle()
         projection.catch_up(store, str(tmp_path / "own.db"))
     assert statements
-    assert "SELECT" not in traces.roots()
+    assert "INSERT" not in traces.roots()
     assert [name for name in traces.roots()[before:] if "subscription" not in name] == [
         "append acme"
     ]

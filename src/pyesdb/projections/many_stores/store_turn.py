@@ -63,7 +63,7 @@ class StoreChange:
     after: int
     """`events` has every selected event after this position and up to `head`, and maybe others."""
     events: Sequence[pyesdb.RecordedEvent]
-    open_store: Callable[[], pyesdb.Store | pyesdb.AsyncStore]
+    open_store: "Callable[[], pyesdb.Store | pyesdb.AsyncStore]"  # noqa: UP037  (else it imports asyncio)
     """Returns the handle without I/O. Needed only for a backlog, or to check a checkpoint."""
     summary: HeadSummary | None = None
     """The store's summary, until the projection has caught up after a start or a reconnect."""
