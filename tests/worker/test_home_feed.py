@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from threading import Event
 from typing import Any
@@ -142,7 +143,8 @@ def test_a_node_that_divides_no_feeds_is_left_out(shop: Shop) -> None:
 
 def test_a_feed_ends_if_an_id_is_reused_or_a_node_is_silent(shop: Shop) -> None:
     assert shop.open_feed()
-    shop.db.remove_store("t-0", purge=True)
+    with suppress(pyesdb.ErasureUnconfirmed):  # these nodes have no task that confirms it
+        shop.db.remove_store("t-0", purge=True)
     shop.create("t-0")
     until(lambda: shop.pull() is None)
     assert shop.open_feed() == sorted(shop.homes)
