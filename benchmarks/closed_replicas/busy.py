@@ -1,8 +1,8 @@
 """The rows in which 64 tasks keep more tenants busy than a node can keep open.
 
 The sides take turns. A turn's costs are counted until its acks are stored, and the bucket has its
-changes. After the last turn the followers catch up, and that counts too, with the reads that cause
-it. No stream is retired by age meanwhile, which favours the release.
+changes. After the last turn the followers catch up, and that counts too. No stream is retired by
+age meanwhile, which favours the release.
 """
 
 import subprocess
@@ -73,11 +73,11 @@ def _take_turns(
 def _catch_up(side: Side, load: Load) -> None:
     with side.counting(load.costs):
         began = time.perf_counter()
-        reads = side.catch_up()
+        replicas = side.catch_up()
         load.busy_s += time.perf_counter() - began
-        if reads:
+        if replicas:
             side.wait_until_idle()
-    report(f"{side.folder.name}: {load.cpu_ms:.1f} ms with the catch-up of {reads:,} replicas")
+    report(f"{side.folder.name}: {load.cpu_ms:.1f} ms with the catch-up of {replicas:,} replicas")
 
 
 def _run_at_random(sides: Mapping[str, Side], rounds: int) -> dict[str, Load]:

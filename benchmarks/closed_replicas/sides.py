@@ -10,6 +10,8 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
+from itertools import batched
 from pathlib import Path
 from typing import override
 
@@ -19,7 +21,9 @@ from benchmarks.contestants.nodes import nodes, report, wait_until
 from benchmarks.measuring.volume_emulator import build
 from benchmarks.rows.worker.journey_sides import READ_MODEL, SERVER, WORK, Application
 from pyesdb import operations
+from pyesdb.api.sync.database import backend_of
 from pyesdb.cluster.dev import LocalNode
+from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.calls.feeds import ACK_DELAY_MAX_S
 from pyesdb.model.results import ClusterState
 from pyesdb.operations.cluster import describe
@@ -28,7 +32,9 @@ RELEASE, TREE = "release", "tree"
 COMMANDS = 4
 """The followers catch up after this many commands for each tenant."""
 PATIENCE_S = 120
-_CATCH_UP_THREADS, _CATCH_UPS_MAX, _AUDIT_S = 8, 5, 60
+_CATCH_UP_STORES = 100
+_CATCH_UPS_MAX = 5
+_AUDIT_S = 60
 _LOG_LINES = 20
 _COUNTS = struct.Struct("2q")
 """`struct counts` of counter.c."""
@@ -165,20 +171,19 @@ class Side(Application):
         return sorted(replicas, key=lambda replica: replica[1])  # all nodes work at once
 
     def catch_up(self) -> int:
-        """Apply all waiting entries, with a default read through each node that has some.
+        """Apply and sync all waiting entries, with the request that precedes a log's truncation.
 
-        Returns the number of reads. A release that applies each entry at once needs none.
+        Returns the number of replicas. A release that applies each entry at once has none.
         """
-        reads = 0
+        count = 0
         for _ in range(_CATCH_UPS_MAX):
             replicas = self.list_waiting()
             if not replicas:
-                return reads
-            with ExitStack() as stack, ThreadPoolExecutor(_CATCH_UP_THREADS) as threads:
-                dbs = {node.url: stack.enter_context(connect(node)) for node in self.cluster.nodes}
-                stores = (dbs[url].store(store_id) for url, store_id in replicas)
-                reads += len(list(threads.map(_read, stores)))
-        raise RuntimeError(f"reads have not applied the entries of {self.list_waiting()[:3]}")
+                return count
+            with ThreadPoolExecutor(len(self.cluster.nodes)) as threads:
+                list(threads.map(partial(_apply_waiting, replicas), self.cluster.nodes))
+            count += len(replicas)
+        raise RuntimeError(f"entries still wait in {self.list_waiting()[:3]}")
 
     def age_streams(self) -> None:
         """Give all shared streams the age at which the latest release retires them."""
@@ -215,8 +220,11 @@ class Side(Application):
             time.sleep(1)
 
 
-def _read(store: pyesdb.Store) -> None:
-    store.read_all().first()
+def _apply_waiting(replicas: Sequence[tuple[str, str]], node: LocalNode) -> None:
+    store_ids = [store_id for url, store_id in replicas if url == node.url]
+    with connect(node) as db:
+        for batch in batched(store_ids, _CATCH_UP_STORES, strict=False):
+            backend_of(db).administer(ListCopies(durable=True, store_ids=batch))
 
 
 def pids_of(node: LocalNode) -> list[int]:

@@ -135,8 +135,7 @@ class SavedPeriods:
             except CommitInDoubtError as error:
                 raise error.error from error
             last = applier.known.last_entry
-            with map_errors(path), suppress(FileNotFoundError):
-                files.sync(Path(f"{path}-wal"))
+            files.sync_wal(path)
         self.delete(incarnation, last)
         return last > before
 
