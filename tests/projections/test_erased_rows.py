@@ -435,3 +435,62 @@ def test_kept_rows_of_a_removed_handler_follow_an_erasure(local: Harness) -> Non
     assert (club.work(), club.losses()) == (["ada", "bob", "cy"], [])
     club.redact("ada")
     assert club.losses() == ["outdated"]
+
+
+def test_catch_up_does_not_repeat_a_refused_rebuild(local: Harness) -> None:
+    """An application may call it every second, and each attempt would replay the store."""
+    club = Club(local)
+    club.redact("cy", None)
+    calls: list[int] = []
+    people = Projection("people")
+    people.owns("people", store="shop", generated=["id"])
+    people.on("Joined")(lambda tx, event: calls.append(event.position) or register(tx, event))
+    for _ in range(3):
+        assert people.catch_up(club.store, club.path).loss == "outdated"
+    assert calls == [1, 2, 3]
+
+
+@pytest.mark.parametrize("rebuilt_to", [1, 2])
+def test_a_projector_reads_its_events_again_after_a_rebuild_in_batches(
+    local: Harness, rebuilt_to: int
+) -> None:
+    """The rebuild has recorded the erasure, so nothing would remove an older copy of an event."""
+    club = Club(local)
+    club.deploy("Joined", batch=1)
+    club.people.forget("t-1", club.path)
+
+    def interrupt(done: int, _total: int) -> None:
+        if done == rebuilt_to:
+            raise InterruptedError
+
+    def erase_and_rebuild(_done: int, _total: int) -> None:
+        if club.names() == ["ada"] and club.ids() == [4]:
+            club.redact("cy")
+            with pytest.raises(InterruptedError):
+                club.people.rebuild(club.store, club.path, atomic=False, on_progress=interrupt)
+
+    club.people.catch_up(club.store, club.path, on_progress=erase_and_rebuild)
+    assert club.names() == ["ada", "bob", "-"]
+
+
+def test_a_table_that_a_migration_has_emptied_hides_no_erasure(local: Harness) -> None:
+    club = Club(local)
+    people = Projection("people", version=1)
+    people.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS visits (shop TEXT)"))
+    people.owns("people", store="shop", generated=["id"])
+    people.owns("visits", store="shop")
+
+    @people.on("Joined")
+    def register_visit(tx: Any, event: Any) -> None:
+        register(tx, event)
+        tx.execute("INSERT INTO visits VALUES (?)", (event.store,))
+
+    people.catch_up(club.store, club.path)
+    club.store.delete_stream("bob")
+    club.store.scavenge()
+    club.redact("ada")
+    people.catch_up(club.store, club.path)
+    club.query("DELETE FROM visits")
+    status = people.catch_up(club.store, club.path)
+    assert "ada" in club.names()
+    assert "may still have erased values" in status.error

@@ -15,7 +15,7 @@ from pyesdb.projections.drivers.target import ModelKey
 from pyesdb.projections.many_stores.model_turn import ModelTurn
 from pyesdb.projections.many_stores.model_watch import ModelWatch
 from pyesdb.projections.many_stores.store_progress import StoreProgress
-from pyesdb.projections.many_stores.store_turn import StoreChange, StoreTurn
+from pyesdb.projections.many_stores.store_turn import NO_EVENTS, StoreChange, StoreTurn
 from pyesdb.projections.many_stores.turn_context import Replaying, Transaction, TurnContext
 from pyesdb.projections.many_stores.worker_projection import WorkerProjection
 from pyesdb.projections.one_store.calls import StoreCall, explain_busy
@@ -92,6 +92,10 @@ class ProjectorContext(TurnContext):
             if row is None or self._is_taken(store, row):
                 raise self._call.checkpoint.busy_error("another projector took it over")
             progress.is_owner = row.owner == self.projection.owner
+            if not progress.is_owner and row.owner.startswith(REBUILD_PREFIX):
+                # that rebuild may have recorded an erasure which the events in memory predate
+                store.window = NO_EVENTS
+                store.reader = None
         super().record_row(store, row)
 
     def _is_taken(self, store: StoreTurn, row: CheckpointRow) -> bool:
@@ -108,6 +112,7 @@ class ProjectorCall:
         self._context = ProjectorContext(call, holds_lock=holds_lock)
         self._turn = ModelTurn(self._context, may_rebuild=True)
         self._progress = StoreProgress(call.name, call.store_id)
+        self._progress.has_tried_rebuild = True  # otherwise each `catch_up` would repeat a refusal
         change = StoreChange(call.store_id, self._progress.history, 0, 0, (), lambda: call.store)
         self._store = StoreTurn(change, self._progress)
         self._idle_wait = Backoff(IDLE_S, IDLE_MAX_S)
@@ -191,8 +196,8 @@ class ProjectorCall:
 
         while not is_done():
             async with call.open_follower(self._progress.history, self._position) as follower:
-                reader = BatchReader(follower)
-                while not is_done():
+                self._store.reader = reader = BatchReader(follower)
+                while self._store.reader is reader and not is_done():
                     if head is None:
                         window = await self._wait_for_events(reader)
                     else:
