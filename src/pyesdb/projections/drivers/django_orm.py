@@ -14,7 +14,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 import pyesdb
-from pyesdb.projections.drivers import postgres, sqlite, statement_tables
+from pyesdb.projections.drivers import postgres, sqlite
 from pyesdb.projections.drivers.django_aliases import AliasWatch
 from pyesdb.projections.drivers.django_threads import shared_cache_turn
 from pyesdb.projections.drivers.library_model import LibraryModel
@@ -232,10 +232,7 @@ class DjangoModel(LibraryModel):
             return cursor.fetchall()
 
     def _on_statement(self, execute: Callable[..., object], statement: Any, *rest: object) -> Any:
-        if self._trace is not None:
-            self._trace.add(str(statement))
-        if self.dialect is SQLITE:
-            self._written_tables.update(statement_tables.find_written(statement))
+        self._observe(str(statement))
         return execute(statement, *rest)
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:

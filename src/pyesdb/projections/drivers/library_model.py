@@ -2,12 +2,9 @@
 
 import pyesdb
 from pyesdb.projections.drivers import postgres, sqlite
+from pyesdb.projections.drivers.statement_tables import find_written
 from pyesdb.projections.read_models import locks, timeouts
-from pyesdb.projections.read_models.interface import (
-    POSTGRES,
-    SQLITE,
-    Write,
-)
+from pyesdb.projections.read_models.interface import POSTGRES, SQLITE, Write
 from pyesdb.projections.read_models.marker import WRITTEN_TABLES
 from pyesdb.projections.read_models.statement_trace import StatementTrace
 
@@ -26,11 +23,17 @@ class LibraryModel(sqlite.FileModel):
         self._keepalives: dict[str, object] = {}
         """The settings of a PostgreSQL connection before it took the lock."""
         self._trace: StatementTrace | None = None
-        """The subclass adds its statements."""
 
     def set_trace(self, trace: StatementTrace | None) -> None:
         """See `ReadModel.set_trace`."""
         self._trace = trace
+
+    def _observe(self, statement: str) -> None:
+        """The subclass passes each statement of a transaction."""
+        if self._trace is not None:
+            self._trace.add(statement)
+        if self.dialect is SQLITE:
+            self._written_tables.update(find_written(statement))
 
     async def lock(self, name: str, store: str) -> bool:
         """See `ReadModel.lock`."""

@@ -18,7 +18,7 @@ from pyesdb.projections.declaration import Stoppable
 from pyesdb.projections.drivers import sqlite
 from pyesdb.projections.drivers.target import ModelKey, Target
 from pyesdb.projections.many_stores.cached_model import CachedModel, ModelInUseError
-from pyesdb.projections.transactions.shielding import SERVER_S, ShieldedSteps, ThreadedSteps
+from pyesdb.projections.transactions.shielding import ShieldedSteps, ThreadedSteps
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 
@@ -143,8 +143,7 @@ class ModelCache:
         if not (self._is_async and key.dialect.is_file):
             return await step
         # if aiosqlite is cancelled in a statement, it locks SQLite until it is garbage-collected
-        steps = ThreadedSteps(self._threads) if key.path else ShieldedSteps(SERVER_S)
-        steps.caller = caller
+        steps = ThreadedSteps(caller, self._threads) if key.path else ShieldedSteps(caller)
         return await steps(step)
 
     async def _transact[T](
@@ -166,7 +165,7 @@ class ModelCache:
     async def _disconnect(self, entry: _Entry) -> None:
         step = entry.opened.close()
         try:
-            await (ShieldedSteps(SERVER_S)(step) if self._is_async and not entry.key.path else step)
+            await (ShieldedSteps(None)(step) if self._is_async and not entry.key.path else step)
         except Exception as error:  # noqa: BLE001  (it must not hide the error of a transaction)
             log.warning("A read model could not be closed: %s", error)
 

@@ -15,7 +15,7 @@ from pyesdb.projections.transactions.open_model import OpenModel, StopSignal
 from pyesdb.projections.transactions.origin import EitherFollower, Origin, to_read_cursor
 from pyesdb.runtime.concurrency.blocking import finish, run_inline
 lazy from pyesdb.api.for_workers import store_types
-lazy from pyesdb.projections.transactions.shielding import SERVER_S, ShieldedSteps, ThreadedSteps
+lazy from pyesdb.projections.transactions.shielding import ShieldedSteps, ThreadedSteps
 
 
 class StoreCall:
@@ -82,15 +82,12 @@ def open_model(target: Target, stop: StopSignal, *, is_async: bool) -> Generator
             finish(opened.close())  # Ctrl-C may have interrupted the call's own `close`
     elif model.blocking:
         pool = ThreadPoolExecutor(1, thread_name_prefix="pyesdb-projection")
-        thread = ThreadedSteps(pool)
-        thread.caller = stop
         try:
-            yield OpenModel(model, stop, thread)
+            yield OpenModel(model, stop, ThreadedSteps(stop, pool))
         finally:
             pool.shutdown(wait=False)
     else:
-        shield = ShieldedSteps(SERVER_S)
-        shield.caller = stop
+        shield = ShieldedSteps(stop)
         # a connection cancelled in a statement locks SQLite until it is garbage-collected
         yield OpenModel(model, stop, shield if model.dialect is SQLITE else run_inline, shield)
 

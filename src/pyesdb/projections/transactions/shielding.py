@@ -20,9 +20,10 @@ class ShieldedSteps:
     The next step needs their result, and a driver that is interrupted in a step may keep a lock.
     """
 
-    def __init__(self, timeout_s: float | None = None) -> None:
-        self.caller: Stoppable | None = None
-        self._timeout_s = timeout_s
+    _timeout_s: float | None = SERVER_S
+
+    def __init__(self, caller: Stoppable | None) -> None:
+        self._caller = caller
 
     def start[T](self, step: Coroutine[object, None, T]) -> asyncio.Future[T]:
         """Start a step."""
@@ -34,8 +35,8 @@ class ShieldedSteps:
         try:
             return await asyncio.shield(future)
         except asyncio.CancelledError:
-            if self.caller is not None and not future.done():
-                self.caller.stop()  # the step may wait for another writer
+            if self._caller is not None and not future.done():
+                self._caller.stop()  # the step may wait for another writer
             await self._wait_until_done(future)
             raise
 
@@ -56,8 +57,10 @@ class ShieldedSteps:
 class ThreadedSteps(ShieldedSteps):
     """Runs blocking steps on the threads of an executor."""
 
-    def __init__(self, threads: Executor) -> None:
-        super().__init__()
+    _timeout_s = None
+
+    def __init__(self, caller: Stoppable | None, threads: Executor) -> None:
+        super().__init__(caller)
         self._threads = threads
 
     def start[T](self, step: Coroutine[object, None, T]) -> asyncio.Future[T]:
