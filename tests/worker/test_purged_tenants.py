@@ -171,6 +171,64 @@ def test_some_expired_stores_keep_their_rows(
     assert (list_fates(work(worker)), list_customers(local, "t-a")) == ({"t-a": "expired"}, ["ada"])
 
 
+@pytest.mark.parametrize("is_frozen", [True, False])
+def test_a_moved_tenant_keeps_its_rows_in_a_shared_read_model(
+    local: Harness, is_frozen: bool
+) -> None:
+    """Without the freeze, nothing shows the move, and the new database's worker builds the rows."""
+    worker = start(local, "t-a")
+    if is_frozen:
+        local.db.freeze_store("t-a")
+    local.db.backup_store("t-a", backup := local.folder / "backup")
+    expire(local, "t-a")
+    assert list_customers(local, "t-a") == ["ada"]
+    work(worker)
+    assert list_customers(local, "t-a") == (["ada"] if is_frozen else [])
+    with pyesdb.open(local.folder / "new") as new:
+        moved = new.restore_backup(backup)
+        new.thaw_store("t-a")
+        moved.append("bob", pyesdb.NewEvent("Joined"))
+        worker.run_until_idle(new)
+    work(worker)
+    assert list_customers(local, "t-a") == ["ada", "bob"]
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("names", [[], ["bob"]])
+@pytest.mark.parametrize("reason", ["keep_backups", "scavenged"])
+def test_rows_that_have_stayed_go_when_a_new_tenant_takes_the_id(
+    local: Harness, reason: str, names: list[str], is_running: bool
+) -> None:
+    worker = start(local, "t-a", "t-b")
+    if reason == "scavenged":
+        local.db.store("t-a").delete_stream("ada")
+        local.db.store("t-a").scavenge()
+        expire(local, "t-a")
+    else:
+        leave(local, "t-a", "expired")
+    assert list_fates(work(worker)) == {"t-a": "expired"}
+    if is_running:
+        with local.running(worker):
+            local.until(lambda: worker.status().stores == 1 and is_quiet(worker))
+            join(local, "t-a", *names)
+            local.until(lambda: list_customers(local, "t-a") == names)
+    else:
+        join(local, "t-a", *names)
+        work(worker)
+    assert (list_customers(local, "t-a"), worker.behind("customers")) == (names, [])
+
+
+def test_rows_that_have_stayed_are_kept_for_a_restore_of_their_store(local: Harness) -> None:
+    worker = start(local, "t-a")
+    local.db.store("t-a").delete_stream("ada")
+    local.db.store("t-a").scavenge()
+    leave(local, "t-a", "expired")
+    local.db.restore_backup(local.folder / "t-a.backup")
+    join(local, "t-a", "bob")
+    work(worker)
+    assert list_customers(local, "t-a") == ["ada", "bob"]
+
+
 def test_the_expiry_of_a_replaced_store_deletes_no_rows(local: Harness, clock: Clock) -> None:
     worker = start(local, "t-a")
     local.db.backup_store("t-a", backup := local.folder / "backup")
@@ -491,6 +549,38 @@ def test_a_new_tenant_gets_the_id_only_after_an_erasure(rig: Harness, way: str) 
     create()
     work(worker)
     assert list_customers(rig, "t-a") == ["bob"]
+
+
+def test_a_new_tenant_gets_the_id_once_each_projection_has_forgotten_it(rig: Harness) -> None:
+    def assert_refused() -> None:
+        with pytest.raises(pyesdb.ConflictError, match="--forget"):
+            rig.db.create_store("t-a")
+
+    def forget(name: str) -> None:
+        result_of(worker.forget(name, store_id="t-a"))
+
+    join(rig, "t-a", "ada")
+    worker = new_worker(rig)
+    visits = type(declare_customers(rig))("visits")
+    visits.on("Joined")(lambda *_: None)
+    visits.reset(lambda *_: None)
+    worker.projection(visits, into=rig.into("all"))
+    work(worker)
+    rig.db.remove_store("t-a")
+    forget("customers")
+    assert_refused()
+    forget("visits")
+    rig.db.recover_store("t-a")
+    work(worker)
+    rig.db.remove_store("t-a")
+    assert_refused()
+    result_of(visits.forget("t-a", rig.into("all")))
+    forget("visits")
+    forget("customers")
+    work(worker)
+    join(rig, "t-a", "bob")
+    work(worker)
+    assert (list_customers(rig, "t-a"), len(rig.db.trash())) == (["bob"], 1)
 
 
 @pytest.mark.parametrize("way", ["recover", "restore", "copy", "selective copy"])

@@ -16,7 +16,7 @@ from pyesdb.wire import files
 SHOWN_IN_PART = {
     "ListStores", "ListTrash", "ListTemplates", "ListFigures", "ListClients", "Audit",
     "SummarizeCatalog", "ListStoreRows", "SumUpStores", "ListSubscriptionRows", "ChangedStores",
-    "SummarizeStores", "RecordProjections", "RemoveProjection",
+    "SummarizeStores", "RecordProjections", "RemoveProjection", "RecordForgotten",
     "Pull", "DescribeWorkers",
 }  # fmt: skip
 """Their answers have only what the client may see (tests/server/access/test_tenants.py)."""

@@ -18,7 +18,12 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.reading.answers import stream_info
 from pyesdb.model import commands as c
 from pyesdb.model.access import matches
-from pyesdb.model.calls.administration import ListHolds, RecordProjections, RemoveProjection
+from pyesdb.model.calls.administration import (
+    ListHolds,
+    RecordForgotten,
+    RecordProjections,
+    RemoveProjection,
+)
 from pyesdb.model.calls.worker_reports import PLANS_MAX
 from pyesdb.model.errors import (
     AccessDenied,
@@ -50,6 +55,8 @@ class ProjectionRecord(msgspec.Struct, frozen=True):
     """Whether further checkpoints are expected soon. A killed worker leaves this set."""
     checkpoints: dict[int, int]
     """By incarnation, so that the id of a purged store does not remain."""
+    forgotten: frozenset[int] = frozenset()
+    """The stores in the trash that have no rows, by `Record.removal`, which a recovery ends."""
 
     @property
     def key(self) -> tuple[object, ...]:
@@ -99,9 +106,9 @@ def record_projections(node: Node, request: RecordProjections) -> float:
         selection = request.prefix, frozenset(request.tags), writable
         for item in request.projections:
             record = ProjectionRecord(item.name, *selection, item.types, is_running, {})
-            previous = by_key.get(record.key, record).checkpoints
-            checkpoints = _merge(node, previous, item.checkpoints)
-            by_key[record.key] = replace(record, checkpoints=checkpoints)
+            known = by_key.get(record.key, record)
+            checkpoints = _merge(node, known.checkpoints, item.checkpoints)
+            by_key[record.key] = replace(record, checkpoints=checkpoints, forgotten=known.forgotten)
         if (count := sum(record.writable == writable for record in by_key.values())) > PLANS_MAX:
             raise _build_limit_error(PLANS_MAX, count)
         return list(by_key.values())
@@ -145,7 +152,25 @@ def remove_projection(node: Node, request: RemoveProjection) -> None:
     _change_records(node, change)
 
 
-def _get_writable(request: RecordProjections | RemoveProjection) -> frozenset[str]:
+def record_forgotten(node: Node, request: RecordForgotten) -> None:
+    """Answer `RecordForgotten`."""
+    writable = _get_writable(request)
+    own_key = request.name, request.prefix, frozenset(request.tags)
+    added = {record.removal for record in node.catalog.trash(request.store_id)}
+    trashed = {record.removal for record in node.catalog.trash()}
+
+    def add(record: ProjectionRecord) -> ProjectionRecord:
+        if (record.name, record.prefix, record.tags) != own_key:
+            return record
+        return replace(record, forgotten=(record.forgotten | added) & trashed)
+
+    if added and matches(request.store_id, writable):
+        _change_records(node, lambda records: list(map(add, records)))
+
+
+def _get_writable(
+    request: RecordProjections | RemoveProjection | RecordForgotten,
+) -> frozenset[str]:
     return frozenset(["*"] if request.writable is None else request.writable)
 
 

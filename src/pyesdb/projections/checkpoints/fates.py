@@ -81,9 +81,12 @@ class StoreAudit:
         return any(store.drops_rows for store in self._stores.values())
 
     def drops_rows(self, history: History) -> bool:
-        """Whether a worker deletes the rows of a checkpoint with this history."""
-        is_erased = self.find_fate(history) in ("purged", "expired")
-        return is_erased and self._list_stores(history)[-1].drops_rows
+        """Whether a worker deletes a checkpoint's rows, even if no new tenant has taken the id."""
+        return self.is_erased(history) and self._list_stores(history)[-1].drops_rows
+
+    def is_erased(self, history: History) -> bool:
+        """Whether no store of this database has this history any more, not even in the trash."""
+        return self.find_fate(history) in ("purged", "expired")
 
     def _list_stores(self, history: History) -> list[_Store]:
         key = _from_history(history)
