@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from sqlalchemy import ForeignKey, orm
+from sqlalchemy import ForeignKey, func, insert, orm, select
 
 from pyesdb import RequestError
 from pyesdb.projections import Projection
@@ -172,6 +172,19 @@ def test_foreign_keys_and_triggers_may_read_the_table(kit: Kit) -> None:
 
 
 @TRACERS
+@pytest.mark.parametrize("source", ["products", "prices"])
+def test_a_trigger_may_read_the_table_in_a_common_table_expression(kit: Kit, source: str) -> None:
+    view = "CREATE VIEW prices AS WITH Listed AS (SELECT price FROM products) SELECT * FROM Listed"
+    start(kit, ORDERS, view)
+    price = f"(WITH Best AS (SELECT max(price) AS n FROM {source}) SELECT n FROM Best)"
+    add_trigger(kit, "orders", f"UPDATE orders SET n = {price} WHERE id = NEW.id")
+    with pytest.raises(RequestError, match=REFUSAL):
+        kit.catch_up(declare_orders(kit, "WITH p AS (SELECT id FROM products) SELECT id FROM p"))
+    kit.catch_up(declare_orders(kit))
+    assert kit.rows("SELECT n FROM orders") == [(10,), (10,)]
+
+
+@TRACERS
 def test_a_table_that_a_pattern_declares_may_refer_to_the_table(kit: Kit) -> None:
     start(kit, ORDERS, "CREATE TABLE log_1 (id TEXT REFERENCES products)")
     orders = declare_orders(kit, "INSERT INTO log_1 VALUES (:id)")
@@ -230,6 +243,46 @@ def test_a_session_may_load_the_rows_that_refer_to_a_deleted_one(kit: Kit) -> No
 
     project_notes(kit)
     assert_only_a_deletion_may_read(kit, delete, lambda tx, _: tx.get(Note, 1))
+
+
+@on("alchemy-sqlite-session", "alchemy-postgres-session")
+@pytest.mark.parametrize("lazy", ["joined", "selectin", "subquery"])
+def test_a_mapping_may_load_the_table_eagerly(kit: Kit, lazy: Any) -> None:
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Product(Base):
+        __tablename__ = "products"
+        id: orm.Mapped[str] = orm.mapped_column(primary_key=True)
+
+    class Order(Base):
+        __tablename__ = "orders"
+        id: orm.Mapped[str] = orm.mapped_column(ForeignKey("products.id"), primary_key=True)
+        shop: orm.Mapped[str]
+        product = orm.relationship(Product, lazy=lazy)
+        later = orm.relationship(Product, viewonly=True)
+
+    def run(read: Any) -> Any:
+        def handle(tx: Any, event: Any) -> None:
+            tx.execute(insert(Order).values(id=f"s/{event.position}", shop=event.store))
+            read(tx, tx.get(Order, f"s/{event.position}"))
+
+        orders = Projection("orders")
+        orders.owns(Order, store="shop")
+        orders.on("Placed")(handle)
+        return kit.catch_up(orders)
+
+    start(kit)
+    for look_up in (
+        lambda tx, _: tx.scalars(select(Product)).all(),
+        lambda tx, _: tx.scalars(select(Order).join(Order.product)).all(),
+        lambda tx, _: tx.scalars(select(Order).options(orm.joinedload(Order.later))).all(),
+        lambda tx, _: tx.scalars(select(Order).options(orm.selectinload(Order.later))).all(),
+        lambda tx, _: tx.scalar(select(func.count()).select_from(Order).join(Order.product)),
+    ):
+        with pytest.raises(RequestError, match=REFUSAL):
+            run(look_up)
+    assert run(lambda tx, _: tx.query(Order).limit(1).all()).lag == 0
 
 
 @on("django-sqlite", "django-postgres")

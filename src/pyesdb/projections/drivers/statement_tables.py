@@ -68,8 +68,13 @@ def find_read(statement: str) -> frozenset[Name]:
             names.add((_fold(token[1] or ""), _fold(token[2])))
             expects_table = False
     if "with" in text.lower():
-        names -= {("", _fold(name)) for name in _COMMON_TABLE.findall(text)}
+        names -= {("", name) for name in find_common_tables(text)}
     return frozenset(names)
+
+
+def find_common_tables(statement: str) -> set[str]:
+    """Return the names of the statement's common table expressions. Others may be included."""
+    return {_fold(name) for name in _COMMON_TABLE.findall(statement)}
 
 
 def is_deletion(statement: str) -> bool:

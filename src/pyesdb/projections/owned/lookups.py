@@ -1,8 +1,9 @@
 """Refuses handlers that read a table which another projection owns.
 
 The other projection has its own checkpoint, so a handler sees its past or its future, and a rebuild
-gives other rows. These reads are no look-up: a foreign key's check, a trigger's reads, and an ORM's
-search for the rows that refer to a deleted row. What a function of the database reads is not seen.
+gives other rows. These reads are no look-up: a foreign key's check, a trigger's reads, an ORM's
+search for the rows that refer to a deleted row, and the eager loads of a SQLAlchemy mapping. What a
+function of the database reads is not seen.
 """
 
 import time
@@ -11,7 +12,12 @@ from weakref import WeakKeyDictionary
 
 import pyesdb
 from pyesdb.projections.declaration import BaseProjection
-from pyesdb.projections.drivers.statement_tables import Name, find_read, is_deletion
+from pyesdb.projections.drivers.statement_tables import (
+    Name,
+    find_common_tables,
+    find_read,
+    is_deletion,
+)
 from pyesdb.projections.owned.catalog import Catalog
 from pyesdb.projections.owned.orm_models import translate_schema
 from pyesdb.projections.ownership import Ownership, TableName
@@ -36,8 +42,8 @@ _FIND_IN_SQLITE = """SELECT lower(name), CASE type WHEN 'view' THEN sql END FROM
 WHERE type IN ('table', 'view') AND lower(name) = lower(:table) AND :schema IN ('', 'main')
 AND lower(name) NOT IN (SELECT lower(name) FROM sqlite_temp_master)"""
 """Both return a table's name in the marker, and the query of a view."""
-_TRIGGERS_AND_VIEWS = """SELECT name FROM sqlite_master WHERE type IN ('trigger', 'view')
-UNION ALL SELECT name FROM sqlite_temp_master WHERE type = 'trigger'"""
+_TRIGGERS_AND_VIEWS = """SELECT name, sql FROM sqlite_master WHERE type IN ('trigger', 'view')
+UNION ALL SELECT name, sql FROM sqlite_temp_master WHERE type = 'trigger'"""
 
 
 async def refuse_lookups(declared: BaseProjection, model: ReadModel, reads: Reads) -> None:
@@ -75,9 +81,9 @@ async def _list_from_columns(ownership: Ownership, model: ReadModel, reads: Read
     columns = [read for read in reads.columns if read.table.lower() not in allowed]
     if not columns:
         return []
-    objects = {name for (name,) in await model.fetch_all(_TRIGGERS_AND_VIEWS)}
+    texts = {row[0]: row[1] for row in await model.fetch_all(_TRIGGERS_AND_VIEWS)}
     # a count of a common table expression's rows is reported as a read without a column
-    common_tables = {read.source for read in reads.columns} - objects
+    common_tables = {read.source for read in reads.columns} - texts.keys()
     columns = [read for read in columns if read.column or read.table not in common_tables]
     related = allowed | ownership.referrers
     catalog = Catalog(model)
@@ -90,9 +96,23 @@ async def _list_from_columns(ownership: Ownership, model: ReadModel, reads: Read
                 checked.update(key.targets if key.parent.name.table == table else key.columns)
             elif key.is_enforced and key.parent.listed in related:
                 checked.update(key.columns)
-        if source not in objects and column not in checked:
+        if column not in checked and not _is_indirect(table, source, texts):
             names.append(("", table))
     return names
+
+
+def _is_indirect(table: str, source: str | None, texts: dict[str, str]) -> bool:
+    """Whether one of these triggers and views reads the table, perhaps in a WITH clause.
+
+    The authorizer then names only the common table expression.
+    """
+    if source is None or source in texts:
+        return source is not None
+    return any(
+        source.lower() in map(str.lower, find_common_tables(text))
+        and any(table.lower() == name.lower() for _, name in find_read(text))
+        for text in texts.values()
+    )
 
 
 async def _refuse(declared: BaseProjection, model: ReadModel, names: list[Name]) -> None:
