@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from threading import Event
-from unittest.mock import Mock
+from unittest.mock import Mock, call
 
 import msgspec
 import pytest
@@ -21,6 +21,7 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler, small_files
 from pyesdb.engine.node.statistics import StoreSampler
 from pyesdb.engine.shipping.shipper import Shipper
+from pyesdb.engine.sqlite import files as sqlite_files
 from pyesdb.engine.sqlite.backup_format import read_manifest
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.writing import waiting
@@ -154,6 +155,26 @@ def test_a_roll_call_counts_the_entries_and_a_sync_applies_them(late):
     synced = late.state(durable=True)
     assert (synced.entry, synced.waiting, synced.clock) == (late.entry, 0, progress.clock)
     assert not late.file.exists()
+
+
+def test_a_sync_opens_a_late_replica_once_and_closes_it(late, monkeypatch):
+    until(lambda: not late.other.running("shop") or not late.other.running("shop").files.is_open)
+    reread = Mock(wraps=replica_files._read_file_state)
+    monkeypatch.setattr(replica_files, "_read_file_state", reread)
+    assert late.state(durable=True, marks=True).marks[late.entry]
+    assert [read for read in reread.call_args_list if read.kwargs["durable"]] == []
+    assert not late.file.with_name("store.db-wal").stat().st_size
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_a_sync_reaches_the_log_unless_a_checkpoint_has_emptied_it(shop, monkeypatch, is_open):
+    shop.append_waiting()
+    if is_open:
+        assert data_in(shop.database.store("shop")) == shop.data
+    sync = Mock(wraps=sqlite_files.sync)
+    monkeypatch.setattr(sqlite_files, "sync", sync)
+    assert shop.state(durable=True).entry == shop.entry
+    assert (call(shop.file.with_name("store.db-wal")) in sync.call_args_list) == is_open
 
 
 def test_a_small_replica_is_sent_with_its_waiting_entries(shop):
