@@ -8,6 +8,7 @@ from math import inf
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
+from zoneinfo import ZoneInfo
 
 import pytest
 from msgspec.structs import replace
@@ -141,6 +142,27 @@ def test_a_change_of_daylight_saving_time_loses_and_repeats_no_tick(
     assert len({tick.effect_id("mail") for tick in ticks}) == len(times)
 
 
+@pytest.mark.parametrize(
+    ("cron", "days"),
+    [
+        ("@weekly", [6, 13, 20]),
+        ("0 0 * * SAT-SUN", [5, 6, 12, 13, 19, 20]),
+        ("0 0 * * sun-sun", [6, 13, 20]),
+        ("0 0 * * 0-SUN", [6, 13, 20]),
+        ("0 0 */2 * MON", [7]),
+        ("0 0 2 * MON", [2, 7, 14]),
+    ],
+)
+def test_the_days_of_an_expression_in_a_zone_object(
+    local: Harness, clock: FrozenClock, cron: str, days: list[int]
+) -> None:
+    zone: Any = ZoneInfo("Asia/Tokyo")
+    ticks, _ = start(local, cron, tz=zone)
+    clock.set(january(20))
+    assert ticks.run(cron, tz=zone) == days
+    assert {f"{tick.due:%H:%M %Z}" for tick in ticks} == {"00:00 JST"}
+
+
 def test_after_gives_a_store_the_ticks_since_its_creation(
     local: Harness, clock: FrozenClock
 ) -> None:
@@ -173,7 +195,7 @@ def test_a_changed_expression_applies_after_the_pending_tick(
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"cron": "@daily"}, "five fields"),
+        ({"cron": "@reboot"}, "five fields"),
         ({"cron": "0 0 3 * * *"}, "five fields"),
         ({"cron": timedelta(days=1)}, "five fields"),
         ({"cron": "0 24 * * *"}, "Bad hour"),
@@ -219,6 +241,20 @@ def test_a_parked_tick_shows_in_the_status_and_ends_nothing(
         rig.until(lambda: equals(worker.status().schedules, healthy))
     assert [tick.due.day for tick in ticks] == days
     assert store.stats().events == 4
+
+
+def test_by_default_ticks_continue_after_one_that_is_already_parked(
+    rig: Harness, clock: FrozenClock
+) -> None:
+    ticks, store = start(rig)
+    ticks.failing = {1}
+    clock.set(january(3))
+    worker = ticks.declare(max_retries=0, on_poison="park_stream")
+    with rig.running(worker):
+        rig.until(lambda: store.subscription_info("billing").parked and is_quiet(worker))
+    assert ticks == []
+    assert ticks.run(max_retries=0) == [2, 3]
+    assert store.subscription_info("billing").parked == 1
 
 
 def test_a_replay_just_after_an_empty_poll_repeats_no_tick(

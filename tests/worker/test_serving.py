@@ -326,6 +326,18 @@ def test_run_until_idle_leaves_a_deferred_event_until_the_clock_is_moved(local: 
             assert local.handled == handled
 
 
+def test_a_bare_future_time_fails_and_a_past_one_acknowledges(rig: Harness) -> None:
+    store = rig.db.create_store("t-1")
+    worker = rig.worker()
+    results = [datetime(2000, 1, 1, tzinfo=UTC), datetime(2200, 1, 1, tzinfo=UTC)]
+    worker.consumer("reminders", E)(lambda *_: results.pop())
+    write(store)
+    with pytest.raises(pyesdb.RequestError, match=r"Return Defer\(time\)"):
+        result_of(worker.run_until_idle())
+    result_of(worker.run_until_idle())
+    assert (results, result_of(worker.lag("reminders"))) == ([], 0)
+
+
 @pytest.mark.parametrize("until", [datetime(2000, 1, 1, tzinfo=UTC), timedelta(0)], ids=str)
 def test_a_handler_that_keeps_deferring_to_the_past_is_slowed_down(
     local: Harness, caplog: pytest.LogCaptureFixture, until: datetime | timedelta

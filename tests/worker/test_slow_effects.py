@@ -449,13 +449,26 @@ def test_a_start_time_skips_earlier_events_but_not_new_stores(clock: Any, rig: H
 
 
 def test_a_consumer_with_a_future_start_time_begins_at_that_time(local: Harness) -> None:
-    store, start = local.db.create_store("t-1"), datetime.now(UTC) + timedelta(seconds=0.5)
+    store = local.db.create_store("t-1")
+    start = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=2)
     fill(store, "a")
     with outbox(local, local.worker(), after=start) as broker:
         local.until(store.subscriptions)  # an append that spans the start is on neither side
         local.until(lambda: fill(store, "a") or broker.done)
     assert min(event.created for event in broker.done) > start
     assert broker.done[0].position == len(store.read_all(as_of=start).to_list()) + 1
+
+
+@pytest.mark.parametrize("kind", ["consumer", "schedule"])
+def test_a_start_time_from_the_clock_is_refused(local: Harness, kind: str) -> None:
+    def declare(after: datetime) -> None:
+        what = select.everything if kind == "consumer" else "0 3 * * *"
+        getattr(local.worker(), kind)("outbox", what, after=after)
+
+    with pytest.raises(pyesdb.RequestError, match="move at each start"):
+        declare(datetime.now(UTC).replace(microsecond=1))
+    declare(datetime.now(UTC).replace(microsecond=0))
+    declare(datetime.now(UTC).replace(microsecond=1) - timedelta(hours=1))
 
 
 def test_a_future_start_time_delays_only_new_subscriptions(clock: Any, local: Harness) -> None:

@@ -1,10 +1,12 @@
 """Unusual URLs and responses of a webhook's endpoint."""
 
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 
 import pyesdb
+from pyesdb.operations import webhook_connection
 from pyesdb.operations.webhooks import Endpoint, EventRefused
 from tests.support.server.webhooks import answering
 
@@ -52,3 +54,19 @@ def test_the_path_is_sent_unchanged_without_a_proxy_and_is_not_logged(
         post(store, port, path)
     assert (paths, proxied) == ([path], [])
     assert "PRIVATE" not in caplog.text
+
+
+@pytest.mark.parametrize(("idle_max_s", "requests"), [(3600, 3), (-1, 2)])
+def test_only_a_recently_used_connection_is_tried_again(
+    monkeypatch: pytest.MonkeyPatch, idle_max_s: float, requests: int
+) -> None:
+    monkeypatch.setattr(webhook_connection, "IDLE_MAX_S", idle_max_s)
+    cls = webhook_connection.httpcore2.HTTP11Connection
+    with (
+        patch.object(cls, "handle_request", autospec=True, side_effect=cls.handle_request) as send,
+        answering(NO_CONTENT) as (port, paths),
+        closing(webhook_connection.Connections("http", "127.0.0.1", port)) as connections,
+    ):
+        for _ in range(2):
+            assert connections.post("/", {"host": "localhost"}, b"{}", 30).status == 204
+    assert (send.call_count, len(paths)) == (requests, 2)
