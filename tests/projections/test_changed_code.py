@@ -2,6 +2,7 @@
 
 import importlib
 import json
+import re
 import sqlite3
 import sys
 import time
@@ -17,12 +18,13 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.model import fingerprints
 from pyesdb.projections import AsyncProjection, HandlersChanged, Projection, ProjectionGap
 from pyesdb.projections.checkpoints import code_trial
 from pyesdb.projections.checkpoints.losses import Losses
 from pyesdb.projections.one_store import check
 from tests.support.projections.kits import Kit
-from tests.support.projections.owning import declare, declare_orders, on, place
+from tests.support.projections.owning import ORDERS, create, declare, declare_orders, on, place
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, result_of
 from tests.worker.conftest import command, local, rig
@@ -388,9 +390,10 @@ def test_the_smallest_large_store_is_chosen() -> None:
 
 
 def use_digests_of_the_previous_release(shops: Shops) -> None:
-    shops.query(
-        "UPDATE pyesdb_checkpoint SET losses = replace(losses, ?, 'f')", code_trial.CODE_PREFIX
-    )
+    """That release has recorded only the digest of the functions."""
+    for (text,) in shops.query(LOSSES):
+        earlier = re.sub(rf"{code_trial.CODE_PREFIX}(\w+)-\w+", r"\1", text)
+        shops.query("UPDATE pyesdb_checkpoint SET losses = ? WHERE losses = ?", earlier, text)
 
 
 def test_a_digest_of_the_previous_release_starts_no_check(local: Harness) -> None:
@@ -415,6 +418,44 @@ def test_a_stop_of_the_previous_release_lasts_until_a_check_confirms_the_rows(
             shops.deploy(in_cents)
     shops.deploy(in_euros)
     assert shops.totals() == [2]
+
+
+@pytest.mark.parametrize("can_check", [True, False])
+def test_a_stop_that_a_rollback_has_ended_in_the_previous_release_does_not_return(
+    local: Harness, can_check: bool
+) -> None:
+    shops = open_shops(local, 1)
+    shops.query("UPDATE sales SET amount = 9")
+    shops.deploy_until_stopped(refactored, shops.ids)
+    shops.deploy(in_euros)
+    use_digests_of_the_previous_release(shops)
+    if not can_check:
+        local.db.store("t-0").truncate_stream("sales", before_version=1)
+        local.db.store("t-0").scavenge()
+    shops.sell()
+    assert shops.deploy(in_euros) == 1
+    assert shops.totals() == [10]
+
+
+@on("sqlite", "alchemy-sqlite", "psycopg")
+@pytest.mark.parametrize("source", ["rates", "own_view"])
+def test_a_changing_table_of_the_application_stops_only_edited_functions(
+    kit: Kit, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    def release(library: str, factor: int = 1) -> Any:
+        monkeypatch.setattr(fingerprints, "describe_modules", lambda _: library)
+        rate = f"(SELECT max(n) FROM {source})"
+        return declare_orders(kit, f"UPDATE orders SET n = {factor} * {rate} WHERE id = :id")
+
+    create(kit, ORDERS, "CREATE TABLE rates (n INTEGER)", "INSERT INTO rates VALUES (2)")
+    kit.change("CREATE VIEW own_view AS SELECT n FROM orders")
+    place(kit, release("1.0"), store_ids="s")
+    kit.change("UPDATE rates SET n = 3" if source == "rates" else "UPDATE orders SET n = 0")
+    if source == "rates":
+        place(kit, release("1.1"), store_ids="s")
+        assert kit.rows("SELECT n FROM orders ORDER BY n") == [(2,), (2,), (3,), (3,)]
+    with pytest.raises(HandlersChanged):
+        kit.catch_up(release("1.1", 100 if source == "rates" else 1))
 
 
 RATES = """

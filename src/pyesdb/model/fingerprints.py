@@ -8,21 +8,21 @@ with a `version=` may be a stream's only record.
 
 import dis
 from annotationlib import Format, get_annotations
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial, singledispatchmethod
 from hashlib import blake2b
-from types import CodeType, FunctionType, LazyImportType, MethodType
+from types import CodeType, FunctionType, LazyImportType, MethodType, ModuleType
 from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 import msgspec
 
 from pyesdb.model.event_classes import kind_of, name_of
-from pyesdb.model.module_sources import describe_modules
+from pyesdb.model.module_sources import describe_modules, is_library
 
 _SCALARS = (str, bytes, int, float, complex, Decimal, date, time, timedelta, UUID)
 _CONTAINERS = (tuple, list, set, frozenset, dict)
@@ -59,6 +59,15 @@ def describe_code(*values: object) -> str:
     """
     describer = _Describer(code=True)
     return digest(describer.of(values), describe_modules(describer.modules))
+
+
+def describe_with_helpers(value: object, packages: Collection[str]) -> str:
+    """Like `describe_bytecode`, but also with the helpers in the application's other modules.
+
+    Unlike `describe_code`, this ignores the rest of those modules. `packages` belong to the
+    application even if they are installed.
+    """
+    return _HelperDescriber(packages).of(value)
 
 
 class _Describer:
@@ -161,6 +170,47 @@ class _Describer:
             is_constant = isinstance(value, (*_CONSTANTS, Enum))
             if (is_local or is_constant) and name[:2] != "__":
                 yield f"{name}: {self.of(value)}"
+
+
+class _HelperDescriber(_Describer):
+    """Also follows imported functions, and the members of modules and classes that code names."""
+
+    def __init__(self, packages: Collection[str]) -> None:
+        super().__init__(code=True)
+        self._packages = packages
+
+    def _is_own(self, value: FunctionType | ModuleType | type) -> bool:
+        module = value.__name__ if isinstance(value, ModuleType) else value.__module__
+        package = (module or "").partition(".")[0]
+        return package in self._packages or not is_library(package)
+
+    def _describe_constants(self, function: FunctionType) -> Iterator[str]:
+        yield from super()._describe_constants(function)
+        for name in _list_global_names(function.__code__):
+            value = _look_up(function.__globals__, name)
+            if not (isinstance(value, FunctionType | ModuleType | type) and self._is_own(value)):
+                continue
+            if isinstance(value, FunctionType):
+                yield self.of(value)
+            else:
+                yield from self._describe_members(value, function.__code__.co_names)
+
+    def _describe_object(self, owner: object) -> str:
+        """Add the methods and constants of its classes, which a method reaches through `self`."""
+        texts = [super()._describe_object(owner)]
+        cls = owner if isinstance(owner, type) else type(owner)
+        for base in filter(self._is_own, cls.__mro__):
+            names = sorted(name for name in vars(base) if name[:2] != "__")
+            texts += self._describe_members(base, names)
+        return self._join(texts)
+
+    def _describe_members(self, owner: object, names: Iterable[str]) -> Iterator[str]:
+        for name in names:
+            member = _look_up(vars(owner), name)
+            if isinstance(member, (staticmethod, classmethod)):
+                yield self.of(cast("Any", member).__func__)
+            elif isinstance(member, (FunctionType, *_CONSTANTS)):
+                yield self.of(member)
 
 
 def _look_up(namespace: Mapping[str, object], name: str) -> object:

@@ -126,6 +126,13 @@ def describe_modules(names: Collection[str]) -> str:
     return description
 
 
+def is_library(package: str) -> bool:
+    """Whether a top-level package is the standard library's, PyESDB, or installed."""
+    if package in sys.stdlib_module_names or package == "pyesdb":
+        return True
+    return _find_installation(package) is not None
+
+
 def _find_installation(name: str) -> str | None:
     """Return the digest of a module's library. A namespace package has no file to go by."""
     package = _get_module(name.partition(".")[0])

@@ -116,17 +116,18 @@ def _is_indirect(table: str, source: str | None, texts: dict[str, str]) -> bool:
 
 
 async def _refuse(declared: BaseProjection, model: ReadModel, names: list[Name]) -> None:
-    if not names:
+    tables = await _find_tables(model, names)
+    if not tables:
         return
+    if declared.ownership.find_undeclared(tables):
+        declared.trial.reads_other_tables = True
     owners = {
         table: name
         for name, listing in (await Marker(model).read()).items()
         if not (name in (declared.name, *declared.replaces) or listing.successor)
         for table in listing.owned - declared.ownership.listed
     }
-    if not owners:
-        return
-    tables = await _find_tables(model, names) & owners.keys()
+    tables &= owners.keys()
     if tables:
         allowed = [
             translate_schema(d.source, d.name, model.tx) for d in declared.ownership.also_read
@@ -147,10 +148,13 @@ async def _find_tables(model: ReadModel, names: Iterable[Name]) -> set[str]:
     query = _FIND_IN_SQLITE if model.dialect is SQLITE else _FIND_IN_POSTGRES
     pending = set(names)
     tables: set[str] = set()
+    views: set[str] = set()
     while pending:
         schema, table = pending.pop()
         for listed, view in await model.fetch_all(query, schema=schema, table=table):
-            if view and listed not in tables:
+            if not view:
+                tables.add(listed)
+            elif listed not in views:
+                views.add(listed)
                 pending.update(find_read(view))
-            tables.add(listed)
     return tables
