@@ -103,7 +103,7 @@ def test_a_loss_is_in_the_reports_the_status_and_the_metrics_until_it_ends() -> 
         worker.end_turn("a", 1)
         sent: Any = worker.reporter.take(now)
         status = worker.schedule.status(now)
-        lines = RunCounters(["counts"]).to_text(status, {}).splitlines()
+        lines = RunCounters(["counts"]).to_text(status, {}, {}).splitlines()
         raised = [
             line for line in lines if "incomplete_stores{" in line and not line.endswith(" 0.0")
         ]

@@ -11,6 +11,7 @@ import pyesdb
 from pyesdb.projections.checkpoints.checkpoint import REBUILD_PREFIX, CheckpointRow
 from pyesdb.projections.checkpoints.examined_head import HeadSummary
 from pyesdb.projections.checkpoints.losses import NEVER_ERASED
+from pyesdb.projections.checkpoints.skips import list_positions
 from pyesdb.projections.drivers.target import ModelKey
 from pyesdb.projections.many_stores.model_turn import ModelTurn
 from pyesdb.projections.many_stores.model_watch import ModelWatch
@@ -154,8 +155,9 @@ class ProjectorCall:
         progress = call.name, call.store_id, self._position, max(head, self._position)
         error = losses.describe(call.name, call.store_id)
         owner = call.checkpoint.owner
+        skipped = list_positions(losses.skipped)
         return ProjectionStatus(
-            *progress, owner, self._progress.built, error=error, loss=losses.kind
+            *progress, owner, self._progress.built, error=error, loss=losses.kind, skipped=skipped
         )
 
     async def refill(self, row: CheckpointRow, head: int, on_progress: OnProgress | None) -> None:

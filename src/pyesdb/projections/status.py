@@ -1,6 +1,7 @@
 """The progress of a projection."""
 
 from dataclasses import dataclass
+from uuid import UUID
 
 from pyesdb.model.losses import LossKind
 
@@ -30,8 +31,22 @@ class ProjectionStatus:
     loss: LossKind | None = None
     """Why the store's rows are incomplete, until a rebuild or `accept_loss`. `error` has the
     details."""
+    skipped: tuple[int, ...] = ()
+    """The positions of the events that an operator has skipped; see `Projection.skip`."""
 
     @property
     def lag(self) -> int:
         """The number of the store's positions that have not been examined yet."""
         return max(0, self.head - (self.position if self.missed is None else self.missed - 1))
+
+
+@dataclass(frozen=True)
+class SkippedEvent:
+    """The result of `Projection.skip`."""
+
+    name: str
+    store: str
+    position: int
+    id: UUID
+    error: str | None
+    """Why the event has failed. None if `rebuild` has raised that error, which is not stored."""

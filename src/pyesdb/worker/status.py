@@ -65,6 +65,8 @@ class StoreLag:
     """Why the projection or consumer cannot run, why an event is parked, or why a tick fails."""
     loss: LossKind | None = None
     """Why the rows or the consumer's effects are incomplete. `error` has the details."""
+    skipped: tuple[int, ...] = ()
+    """The positions of the events that an operator has let the projection skip."""
 
 
 @dataclass(frozen=True)

@@ -1,5 +1,6 @@
 """Each kind of loss, caused for real, shows everywhere with a remedy that ends it."""
 
+import re
 import shlex
 import sqlite3
 import sys
@@ -204,3 +205,42 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
         for metrics in shop.http.get("/metrics").text, probe(port, "/metrics")[1]:
             assert count_losses(metrics) == {}
         assert run_here("work", "shop:worker", "--status").code == 0
+
+
+def test_a_skipped_event_shows_everywhere_until_a_rebuild_handles_it(
+    browser: Browser, shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def list_metrics() -> list[str]:
+        lines = (shop.http.get("/metrics").text + worker.metrics()).splitlines()
+        return [line for line in lines if re.match(r'\w+_skipped_events{\w+="counts"', line)]
+
+    monkeypatch.setattr(reporting, "WAITING_S", 0.2)
+    with closing(sqlite3.connect(shop.into("t-1"), isolation_level=None)) as model:
+        model.execute("CREATE UNIQUE INDEX only_one ON counts (store)")
+    failing = Projection("counts", version=1)
+    failing.owns("counts", store="store")
+    failing.on("E")(lambda tx, e: tx.execute("INSERT INTO counts VALUES (?, 1, 1)", (e.store,)))
+    shop.db.store("t-1").append("s", NewEvent("E"))
+    worker = shop.release(projection=failing)
+    with shop.running(worker), tab(browser, f"http://127.0.0.1:{shop.server.port}") as user:
+        shop.until(lambda: worker.status().failures)
+        worker.skip("counts", store_id="t-1")
+        shop.until(lambda: [row["skipped"] for row in shop.get("projections")] == [1])
+        assert shop.get("projections")[0]["state"] == "current"
+        assert list_metrics() == [
+            'pyesdb_skipped_events{projection="counts"} 1.0',
+            'pyesdb_worker_skipped_events{name="counts"} 1.0',
+        ]
+        user.log_in(shop.token)
+        user.open("/workers")
+        user.see("#skipped", "1 event in counts").locator("a").click()
+        user.page.wait_for_url("**show=skipped*")
+        user.see(".projections .note", "An operator has skipped event 2.")
+        user.page.screenshot(path=shop.folder / "skipped.png")
+        user.open("/stores/t-1/subscriptions")
+        user.see(".projections .note", "An operator has skipped event 2.")
+        user.page.set_viewport_size(PHONE)
+        assert user.overflow() == []
+        shop.release(version=1).rebuild("counts")
+        shop.until(lambda: [row["skipped"] for row in shop.get("projections")] == [0])
+        assert [line[-3:] for line in list_metrics()] == ["0.0", "0.0"]

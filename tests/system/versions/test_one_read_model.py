@@ -233,3 +233,24 @@ def test_a_checkpoint_that_the_released_worker_advanced_is_not_set_back_after_a_
     assert (site.rows(), site.behind()) == (before, {"t-a": "history"})
     site.new("app.worker().rebuild('tally', outdated=True)")
     site.check_exact()
+
+
+@todays_server
+def test_no_event_is_skipped_while_a_released_worker_runs(site: Deployment) -> None:
+    """Its next record of a loss would drop the skipped event from the status."""
+    skip = "app.worker().skip('tally', store_id='t-a').position"
+    site.old(CATCH_UP)
+    site.db.store("t-a").append("s", NewEvent("Counted", {"not": "a number"}))
+    with pytest.raises(Raised, match="HandlerFailed"):
+        site.new(CATCH_UP)
+    site.old("app.start()")
+    until(lambda: site.old("len(app.status().failures)"))
+    with pytest.raises(Raised, match=r"running worker .* 0\.7\.0 or older"):
+        site.new(skip)
+    site.old("app.stop()")
+    with pytest.raises(Raised, match="HandlerFailed"):  # the released worker names no event
+        site.new(CATCH_UP)
+    assert site.new(skip) == 1
+    site.append("t-a")
+    site.new(CATCH_UP)
+    assert site.rows() == site.written

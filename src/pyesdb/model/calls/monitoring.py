@@ -271,6 +271,7 @@ class WorkerRow(msgspec.Struct, frozen=True):
     is_partial: bool
     """Whether the server dropped the reports of some stores for lack of memory."""
     losses: list[LossRow] = []
+    keeps_skips: bool = False
 
 
 class ProjectionRow(msgspec.Struct, frozen=True):
@@ -288,6 +289,8 @@ class ProjectionRow(msgspec.Struct, frozen=True):
     worker: str
     worker_id: str
     loss: str | None = None
+    skipped: int = 0
+    last_skipped: int = 0
 
 
 class WorkerOverview(msgspec.Struct, frozen=True):
@@ -309,6 +312,8 @@ class WorkerOverview(msgspec.Struct, frozen=True):
     silent_nodes: list[str]
     """The nodes that did not answer. Their workers are missing from the overview."""
     losses: list[LossRow] = []
+    skipped: dict[str, int] = {}
+    """For each projection that has skipped events: their number in all stores."""
 
 
 class DescribeWorkers(Request[WorkerOverview], frozen=True):
@@ -321,7 +326,7 @@ class DescribeWorkers(Request[WorkerOverview], frozen=True):
     name: str | None = None
     search: str = ""
     """Words that must each occur in the projection's name or the store's id, in any case."""
-    show: Literal["all", "attention", "troubled", ProjectionState] = "all"
+    show: Literal["all", "attention", "troubled", "skipped", ProjectionState] = "all"
     """ "attention" selects the projections with a loss, and those that count as `troubled`."""
     sort: Literal["attention", "store"] = "attention"
     descending: bool = False

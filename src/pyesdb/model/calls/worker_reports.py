@@ -45,6 +45,8 @@ class WorkerIdentity(msgspec.Struct, frozen=True):
     consumers: Annotated[tuple[_Label, ...], _PER_PLAN]
     projections: Annotated[tuple[tuple[_Label, _Version], ...], _PER_PLAN]
     """The name and the version of each projection."""
+    keeps_skips: bool = False
+    """Whether it keeps a checkpoint's skipped events. 0.7.0 drops them, and this field too."""
 
 
 class FailedEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -84,6 +86,9 @@ class ProjectionProgress(msgspec.Struct, frozen=True, array_like=True, gc=False)
     loss: _Loss | None = None
     target: Annotated[bytes, Meta(max_length=DIGEST_BYTES)] = b""
     """A digest of the read model's location. Empty if that is not known."""
+    skipped: _Number = 0
+    last_skipped: _Number = 0
+    """The number of events that an operator has skipped, and the position of the last one."""
 
 
 class ServedStore(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -11,7 +11,9 @@ import msgspec
 
 import pyesdb
 from pyesdb.model.access import mask_secrets
+from pyesdb.projections.checkpoints.skips import Skip
 from pyesdb.projections.errors import HandlerFailed, RebuildRefused
+from pyesdb.projections.read_models.interface import is_outage
 
 ERROR_CHARS = 2_000
 """Longer error messages are truncated, because the row is read in each transaction."""
@@ -31,6 +33,8 @@ class KnownFailure(msgspec.Struct, frozen=True, omit_defaults=True):
     successor: str = ""
     """The projection that has taken the store's rows over, probably after a rename. The kind is
     then "lost", because the projection stops in the same way."""
+    event: Skip | None = None
+    """The event that an operator may skip."""
 
 
 _decode = msgspec.json.Decoder(KnownFailure).decode
@@ -53,9 +57,20 @@ def describe_error(error: BaseException) -> str:
     return text[:ERROR_CHARS].encode(errors="replace").decode()
 
 
-def to_failure(kind: FailureKind, error: BaseException, position: int, owner: str) -> KnownFailure:
-    """Build the failure of a row with this position and owner."""
-    return KnownFailure(kind, describe_error(error), position, owner if kind == "lost" else None)
+def to_failure(
+    kind: FailureKind, error: BaseException, position: int, owner: str, *, is_deferred: bool = False
+) -> KnownFailure:
+    """Build the failure of a row with this position and owner. For `is_deferred`, see `Skip`."""
+    text = describe_error(error)
+    event = to_skip(error, is_deferred=is_deferred)
+    return KnownFailure(kind, text, position, owner if kind == "lost" else None, event=event)
+
+
+def to_skip(error: BaseException, *, is_deferred: bool = False) -> Skip | None:
+    """Return the record of the event that has caused an error, if there is one."""
+    if not isinstance(error, HandlerFailed) or is_outage(error):
+        return None
+    return Skip(error.position, error.event.id.hex, is_deferred)
 
 
 def is_worth_recording(error: BaseException) -> bool:

@@ -116,6 +116,8 @@ class StoreTurn:
     error: Error | None = None
     failure_kind: FailureKind | None = None
     """Set if `error` is to be recorded in the checkpoint."""
+    has_failed_commit: bool = False
+    """Whether the event of `error` has failed only at the commit."""
     busy_row: CheckpointRow | None = None
     """The checkpoint of a busy store, if it exists and could be read."""
     row: CheckpointRow | None = None

@@ -7,6 +7,7 @@ from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
 from pyesdb.projections.checkpoints.dropped_tables import DropCheck
 from pyesdb.projections.checkpoints.failures import describe_error
 from pyesdb.projections.checkpoints.losses import Losses
+from pyesdb.projections.checkpoints.skips import list_positions
 from pyesdb.projections.one_store.calls import StoreCall
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.transactions.erasures import add_erasures
@@ -115,6 +116,7 @@ class StatusCall:
             error=" ".join(filter(None, errors)) or None,
             superseded_by=superseded_by,
             loss="code" if code_stop else losses.kind,
+            skipped=list_positions(losses.skipped),
         )
 
     async def _inspect(self) -> tuple[CheckpointRow | None, list[str], str | None]:

@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
+from pyesdb.projections.checkpoints.losses import Losses
+from pyesdb.projections.checkpoints.skips import Skips
 from pyesdb.projections.drivers.postgres import TRY_TRANSACTION_LOCK
 from pyesdb.projections.one_store.calls import StoreCall
 from pyesdb.projections.read_models.interface import POSTGRES
@@ -88,9 +90,13 @@ class Replay:
         row: CheckpointRow,
         head: int,
         on_progress: OnProgress | None,
+        omitted: Skips,
         on_events: Callable[[Sequence[pyesdb.RecordedEvent]], None] | None = None,
     ) -> CheckpointRow:
-        """Handle all selected events up to `head`. Returns the checkpoint that follows `row`."""
+        """Handle all selected events up to `head`. Returns the checkpoint that follows `row`.
+
+        The `omitted` ones of its skipped events reach no handler.
+        """
         call = self._call
         handled = row.handled
         losses = row.losses
@@ -109,7 +115,8 @@ class Replay:
                 events = [event for event in window.events if event.position <= head]
                 if on_events is not None:
                     on_events(events)
-                await call.opened.run(self._handle(events, row.losses.build.repeated))
+                passed = await call.opened.run(self._handle(events, row.losses, omitted))
+                losses = losses.after_skipping(examined, window.upto, passed)
                 if not handled.position:
                     losses = losses.before_first_event(window.removed)
                 handled = handled.after_batch(events)
@@ -123,9 +130,12 @@ class Replay:
         await call.opened.run(self.guard.finish())
         return replace(row, position=head, handled=handled, losses=losses)
 
-    async def _handle(self, events: Sequence[pyesdb.RecordedEvent], repeated: int) -> None:
+    async def _handle(
+        self, events: Sequence[pyesdb.RecordedEvent], losses: Losses, omitted: Skips
+    ) -> Skips:
+        repeated = losses.build.repeated
         with process_span(self._call.name, events):
-            await self._handlers.handle(events, repeated)
+            return await self._handlers.handle(events, repeated, losses.skipped, omitted)
 
     def _warn_of_long_rebuild(self, position: int, head: int) -> None:
         log.warning(

@@ -177,6 +177,7 @@ def _move_to_restored_store(
         repeated=min(row.losses.build.repeated, shared),
         lacked=0,  # that count says nothing about another branch of the history
     )
+    losses = replace(losses, skipped=tuple(s for s in losses.skipped if s.position <= shared))
     if facts.removed is not None and facts.removed < row.losses.build.lacked:
         losses = losses.with_outdated(_HAS_RETURNED).with_build(lacked=facts.removed)
     elif declared.reset_hook and not row.is_new:

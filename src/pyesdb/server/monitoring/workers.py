@@ -95,11 +95,16 @@ class _Projection(NamedTuple):
         return self._replace(state="incomplete") if self.is_stopped_by_loss else self
 
     @property
-    def rank(self) -> tuple[int, bool, float]:
+    def rank(self) -> tuple[int, bool, float, int]:
         """The most serious report has the lowest rank. A loss hides no other worker's failure."""
         since = self.progress.waiting_since
         rank = len(_RANKS) if self.is_superseded else _RANKS[self.state]
-        return rank, self.is_stopped_by_loss, since.timestamp() if since else inf
+        return (
+            rank,
+            self.is_stopped_by_loss,
+            since.timestamp() if since else inf,
+            -self.progress.skipped,
+        )
 
 
 class WorkerView:
@@ -152,6 +157,14 @@ class WorkerView:
         """List the losses that any worker reports, also if another report of the store is worse."""
         return _to_loss_rows(self._workers)
 
+    def count_skipped(self) -> Counter[str]:
+        """Count each projection's skipped events."""
+        counts = Counter[str]()
+        for projection in self._projections:
+            if projection.progress.skipped:
+                counts[projection.name] += projection.progress.skipped
+        return counts
+
     def summaries(self) -> dict[str, dict[m.ProjectionState, int]]:
         """Count each projection's stores by state."""
         return _count_states(self._projections)
@@ -194,6 +207,7 @@ class WorkerView:
             unserved=worker.unserved,
             is_partial=record.is_partial,
             losses=_to_loss_rows([worker]),
+            keeps_skips=identity.keeps_skips,
         )
 
     def _count_consumers(self) -> dict[str, dict[str, int]]:
@@ -212,6 +226,8 @@ class WorkerView:
             matches = troubled
         elif request.show == "attention":
             matches = list(filter(self._needs_attention, matches))
+        elif request.show == "skipped":
+            matches = [item for item in matches if item.progress.skipped]
         elif request.show == "outdated" and not for_console:
             matches = [item for item in matches if item.state in ("outdated", "incomplete")]
         elif request.show != "all":
@@ -239,6 +255,7 @@ class WorkerView:
             known_since=max(node.known_since for node in answered),
             silent_nodes=sorted(name for name, node in self._reports.items() if node is None),
             losses=self.losses(),
+            skipped=dict(self.count_skipped()),
         )
         return overview if request.knows_incomplete else _rename_incomplete(overview)
 
@@ -389,4 +406,6 @@ def _to_row(projection: _Projection, head: int | None, reader: Identity) -> m.Pr
         worker=worker.identity.name,
         worker_id=worker.id.hex(),
         loss=projection.loss,
+        skipped=progress.skipped,
+        last_skipped=progress.last_skipped,
     )

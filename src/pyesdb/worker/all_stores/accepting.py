@@ -1,4 +1,4 @@
-"""Accepts the losses of a worker's consumer or projection."""
+"""An operator's decisions: accept the losses of a consumer or a projection, or skip an event."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -8,10 +8,14 @@ from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import ConflictError, RequestError
 from pyesdb.model.losses import ACCEPTABLE
 from pyesdb.model.names import check_store_id
+from pyesdb.projections import SkippedEvent
+from pyesdb.projections.one_store.calls import open_call
+from pyesdb.projections.one_store.skipping import skip_event
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.log import Summary
 from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.all_stores.lag import LagMeter, find_plan, list_states
+from pyesdb.worker.all_stores.selecting import list_served_stores
 from pyesdb.worker.all_stores.walk import OnProgress, StoreWalk, combine_errors
 from pyesdb.worker.consumers.skips import read_losses
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, ProjectionPlan
@@ -82,6 +86,19 @@ async def accept_losses(
     if errors:
         raise combine_errors(label, errors, len(store_ids))
     return accepted
+
+
+async def skip_failed_event(
+    worker: Declaration, name: str, database: EitherDatabase, store_id: str
+) -> SkippedEvent:
+    """See `Worker.skip`."""
+    worker = worker.resolved(database)
+    plan = worker.projection_plan(name)
+    await list_served_stores(
+        worker, database, check_store_id(store_id), outcome="Nothing was skipped."
+    )
+    with open_call(plan.projection, database.store(store_id), plan.into(store_id)) as call:
+        return await skip_event(call)
 
 
 def _check_store_ids(chosen: str | Sequence[str]) -> list[str]:

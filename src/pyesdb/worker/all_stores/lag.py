@@ -135,8 +135,17 @@ def to_store_lag(status: ProjectionStatus, version: int, *, is_frozen: bool) -> 
     is_incomplete = status.missed is not None or status.loss in REBUILDABLE
     outdated = is_incomplete or (built is not None and built < version)
     is_unknown, lag = bool(status.owner) and built is None, 0 if is_frozen else status.lag
-    if outdated or is_unknown or lag or status.error or status.loss:
-        return StoreLag(status.store, status.name, lag, built, outdated, status.error, status.loss)
+    if outdated or is_unknown or lag or status.error or status.loss or status.skipped:
+        return StoreLag(
+            status.store,
+            status.name,
+            lag,
+            built,
+            outdated,
+            status.error,
+            status.loss,
+            status.skipped,
+        )
     return None
 
 

@@ -192,7 +192,7 @@ class ProjectionJob(_BaseJob):
         """Whether the rows need a rebuild or an acceptance, neither of which changes the store."""
         built_by = self.progress.built_by
         is_outdated = built_by is not None and built_by < self.plan.projection.version
-        return is_outdated or self.loss is not None
+        return is_outdated or self.loss is not None or bool(self.progress.losses.skipped)
 
 
 Job = ConsumerJob | ProjectionJob

@@ -163,8 +163,10 @@ def _describe_store(tenant: Tenant, previous: w.ServedStore | None, now: float) 
         failure = job.reported_failure if job.failure else None
         progress = job.progress
         read_model = progress.built_by, progress.loss, progress.target_digest
+        skips = progress.losses.skipped
+        skipped = len(skips), skips[-1].position if skips else 0
         projections.append(
-            w.ProjectionProgress(progress.checkpoint, waiting_since, failure, *read_model)
+            w.ProjectionProgress(progress.checkpoint, waiting_since, failure, *read_model, *skipped)
         )
     consumers = tenant.consumers[: w.PLANS_MAX]
     paused = tuple([job.index for job in consumers if job.is_paused])
@@ -195,4 +197,5 @@ def _describe_worker(declaration: Declaration) -> w.WorkerIdentity:
         started=to_datetime(now_us()),
         consumers=tuple(consumers[: w.PLANS_MAX]),
         projections=tuple(projections[: w.PLANS_MAX]),
+        keeps_skips=True,
     )

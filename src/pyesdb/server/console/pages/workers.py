@@ -10,8 +10,8 @@ from pyesdb.server.console.visit import PAGE_ROWS, Visit
 @page("/workers")
 async def list_workers(visit: Visit) -> View:
     """Show the workers, the totals of each projection, and one page of its stores."""
-    show: Literal["all", "attention", m.ProjectionState] = visit.choice(
-        "show", "all", "attention", *get_args(m.ProjectionState)
+    show: Literal["all", "attention", "skipped", m.ProjectionState] = visit.choice(
+        "show", "all", "attention", "skipped", *get_args(m.ProjectionState)
     )
     query = m.DescribeWorkers(
         name=visit.text("name") or None,

@@ -57,7 +57,7 @@ class WorkerLoss(Loss):
     store_ids: Annotated[list[str], doc("The first 1,000 of these stores.")]
 
 
-@view_of(m.WorkerRow, partial="is_partial")
+@view_of(m.WorkerRow, omit=["keeps_skips"], partial="is_partial")
 class Worker(Answer):
     """One run of a worker."""
 
@@ -138,7 +138,7 @@ class ProjectionFailure(msgspec.Struct):
     stream: Annotated[str | None, doc("Null unless you get the error's text.")]
 
 
-@view_of(m.ProjectionRow, omit=["worker"], worker="worker_id")
+@view_of(m.ProjectionRow, omit=["worker", "last_skipped"], worker="worker_id")
 class Projection(Answer):
     """A projection in one store. Of several workers, the one with the worst report counts."""
 
@@ -157,6 +157,7 @@ class Projection(Answer):
     failure: ProjectionFailure | None
     worker = doc("The worker's id.")
     loss: Loss | None
+    skipped = doc("The number of events that an operator has skipped.")
 
 
 class ProjectionList(msgspec.Struct):
