@@ -379,6 +379,28 @@ def test_large_stores_are_checked_if_none_fits_the_budget(
     assert len(set(CALLS.stores)) == checked
 
 
+def test_the_status_names_a_change_that_no_store_was_small_enough_to_check(
+    local: Harness,
+    command: Callable[..., Any],
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    def is_reported(handler: Any) -> bool:
+        shops.deploy(handler)
+        caplog.clear()
+        assert command(shops.release(handler), "--status").code == 0
+        return "are unchecked in 3 stores, such as t-0" in caplog.text
+
+    shops = open_shops(local)
+    with monkeypatch.context() as patch:
+        patch.setattr(code_trial, "EVENTS_MAX", 0)
+        patch.setattr(code_trial, "LARGE_STORE_MAX", 0)
+        assert not is_reported(in_euros)
+        assert is_reported(refactored)
+    assert is_reported(refactored)
+    assert not is_reported(partial(refactored))
+
+
 def test_the_smallest_large_store_is_chosen() -> None:
     trial = code_trial.CodeTrial(lambda: "new")
     losses = Losses().with_code(f"{code_trial.CODE_PREFIX}old")
@@ -432,6 +454,7 @@ def test_a_stop_that_a_rollback_has_ended_in_the_previous_release_does_not_retur
     if not can_check:
         local.db.store("t-0").truncate_stream("sales", before_version=1)
         local.db.store("t-0").scavenge()
+    assert list_losses(shops.release(in_euros)) == {}
     shops.sell()
     assert shops.deploy(in_euros) == 1
     assert shops.totals() == [10]
@@ -454,6 +477,7 @@ def test_a_changing_table_of_the_application_stops_only_edited_functions(
     if source == "rates":
         place(kit, release("1.1"), store_ids="s")
         assert kit.rows("SELECT n FROM orders ORDER BY n") == [(2,), (2,), (3,), (3,)]
+        assert kit.status(release("1.1")).is_unchecked
     with pytest.raises(HandlersChanged):
         kit.catch_up(release("1.1", 100 if source == "rates" else 1))
 

@@ -1,5 +1,6 @@
 """A rebuild does not drop the rows of a renamed class, but handlers may come and go."""
 
+from contextlib import nullcontext
 from dataclasses import make_dataclass
 from typing import Any
 
@@ -8,7 +9,7 @@ import pytest
 from pyesdb import EventTypes, select
 from pyesdb.projections import Projection, RebuildRefused
 from tests.support.projections.kits import Kit
-from tests.support.projections.owning import DATABASES, create
+from tests.support.projections.owning import DATABASES, create, on
 
 Old = make_dataclass("Old", [])
 New = make_dataclass("New", [])
@@ -78,3 +79,19 @@ def test_a_later_rebuild_is_refused_until_the_loss_is_accepted(kit: Kit) -> None
 def test_a_handler_may_replace_another(kit: Kit, stored: int, entries: list[Any]) -> None:
     Release(kit, 1, Old).project(stored)
     assert len(Release(kit, 2, *entries).project()) == 1
+
+
+@on("sqlite")
+@pytest.mark.parametrize(
+    ("fields", "is_refused"),
+    [(["id", "paper", "bow"], True), (["id"], True), (["id", "reason"], False)],
+)
+def test_a_class_with_other_fields_is_no_rename(
+    kit: Kit, fields: list[str], is_refused: bool
+) -> None:
+    old = Release(kit, 1, make_dataclass("Old", [("id", int), ("paper", int)]))
+    old.store.append("people", old.cls(1, 2))
+    old.project(0)
+    new = Release(kit, 2, make_dataclass("New", [(name, int) for name in fields]))
+    with pytest.raises(RebuildRefused) if is_refused else nullcontext():
+        assert new.project(0) == []

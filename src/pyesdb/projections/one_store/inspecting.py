@@ -117,6 +117,7 @@ class StatusCall:
             superseded_by=superseded_by,
             loss="code" if code_stop else losses.kind,
             skipped=list_positions(losses.skipped),
+            is_unchecked=losses.trial.is_unchecked,
         )
 
     async def _inspect(self) -> tuple[CheckpointRow | None, list[str], str | None]:

@@ -214,7 +214,7 @@ def find_changed_code(declared: BaseProjection, row: CheckpointRow) -> HandlersC
     """
     trial = row.losses.trial
     name = declared.name
-    if not trial.stopped_code or declared.trial.code in trial.codes:
+    if not declared.trial.has_stop(trial):
         return None
     return HandlersChanged(
         f"Projection {name!r} has stopped in store {row.release.store!r}. Its code has changed, "

@@ -17,10 +17,12 @@ from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionAlreadyExists
 from pyesdb.model.losses import REBUILDABLE
 from pyesdb.model.subscriptions import ParkedEvent
+from pyesdb.model.wording import plural
 from pyesdb.projections import ProjectionStatus
 from pyesdb.projections.checkpoints.failures import describe_error
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.all_stores.walk import OnProgress, StoreWalk
 from pyesdb.worker.consumers.deploys import find_subscription, inspect_subscription
 from pyesdb.worker.consumers.skips import describe_skip, read_losses
@@ -39,18 +41,29 @@ class LagMeter:
         self._states = states
         self._store_ids = sorted(states)
         self._page: dict[str, StoreSummary | None] = {}
+        self.unchecked: list[str] = []
+        """The measured stores whose status `is_unchecked`."""
 
     async def measure(self, store: EitherStore) -> StoreLag | None:
-        """Like the function `measure`, which gets the store's summary if there is one."""
+        """Return None if a store is up to date. A frozen one has no lag, but may be outdated."""
         if store.id not in self._page:
             start = bisect_left(self._store_ids, store.id)
             self._page = dict.fromkeys(self._store_ids[start : start + PAGE_STORES])
             self._page |= await fetch_summaries(self._backend, self._page)
-        is_frozen = self._states[store.id] == "frozen"
         if summary := self._page[store.id]:
             with suppress(HistoryChanged):  # the store may have been restored since its summary
-                return await measure(store, self._plan, summary, is_frozen=is_frozen)
-        return await measure(store, self._plan, is_frozen=is_frozen)
+                return await self._measure(store, summary)
+        return await self._measure(store, None)
+
+    async def _measure(self, store: EitherStore, summary: StoreSummary | None) -> StoreLag | None:
+        plan = self._plan
+        is_frozen = self._states[store.id] == "frozen"
+        if not isinstance(plan, ProjectionPlan):
+            return await _measure_subscription(store, plan, summary, is_frozen=is_frozen)
+        status = await plan.status(store, summary and to_head_summary(summary))
+        if status.is_unchecked:
+            self.unchecked.append(store.id)
+        return to_store_lag(status, plan.projection.version, is_frozen=is_frozen)
 
 
 async def total_lag(declaration: Declaration, name: object, database: EitherDatabase) -> int:
@@ -87,6 +100,12 @@ async def list_behind(
     errors = await StoreWalk(declaration, database, plan).run(
         list(states), add, keep_going=True, label="The check", on_progress=on_progress
     )
+    if meter.unchecked:  # it is no entry, because deploy scripts wait for an empty list
+        logger.warning(
+            "The changed handlers of %r are unchecked in %s, such as %s. To compare the rows, "
+            "use --check. If the handlers give other rows, raise the version.",
+            *(plan.name, plural(len(meter.unchecked), "store"), min(meter.unchecked)),
+        )
     for store_id, error in errors.items():
         outdated = isinstance(error, HistoryChanged) and isinstance(plan, ProjectionPlan)
         text, loss = describe_error(error), "history" if outdated else None
@@ -179,13 +198,9 @@ async def list_states(declaration: Declaration, database: EitherDatabase) -> dic
     return states
 
 
-async def measure(
-    store: EitherStore, plan: Plan, summary: StoreSummary | None = None, *, is_frozen: bool
+async def _measure_subscription(
+    store: EitherStore, plan: ConsumerPlan, summary: StoreSummary | None, *, is_frozen: bool
 ) -> StoreLag | None:
-    """Return None if a store is up to date. A frozen store has no lag, but may need a rebuild."""
-    if isinstance(plan, ProjectionPlan):
-        status = await plan.status(store, summary and to_head_summary(summary))
-        return to_store_lag(status, plan.projection.version, is_frozen=is_frozen)
     subscription = summary and find_as_declared(plan, summary)
     if subscription and subscription.pending and isinstance(plan, SchedulePlan):
         subscription = None  # a summary does not tell whether the tick has failed
