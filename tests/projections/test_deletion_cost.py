@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pyesdb.projections import RebuildRefused
-from pyesdb.projections.owned import indexes
+from pyesdb.projections.owned import rows as owned_rows
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import ORDERS, create, declare_orders, on, place
 
@@ -96,7 +96,7 @@ def test_a_key_without_an_index_is_refused_before_it_costs_much(kit: Kit, call: 
 def test_only_the_key_needs_an_index_also_in_a_table_of_users(
     kit: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(indexes, "FREE_READS", 0)
+    monkeypatch.setattr(owned_rows, "FREE_READS", 0)
     create(kit, ORDERS, LINES)
     place(kit, projection := declare_orders(kit))
     fill(kit, "s2", 1_000)
@@ -112,7 +112,7 @@ def test_only_the_key_needs_an_index_also_in_a_table_of_users(
 def test_an_index_on_the_store_does_not_serve_a_longer_key(
     kit: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(indexes, "FREE_READS", 0)
+    monkeypatch.setattr(owned_rows, "FREE_READS", 0)
     create(
         kit,
         "CREATE TABLE orders (id TEXT, shop TEXT, n INTEGER, PRIMARY KEY (shop, id))",

@@ -159,10 +159,10 @@ def test_a_check_reads_one_checkpoint_of_an_engine(
 ) -> None:
     import sqlalchemy
 
-    from pyesdb.projections.checkpoints.checkpoint_sets import CheckpointSet
+    from pyesdb.projections.transactions.open_model import OpenModel
 
     engine = sqlalchemy.create_engine(f"sqlite:///{local.folder}/read.db")
-    projection, reads, read = local.projection(), list[int](), CheckpointSet.read
+    projection, reads, read = local.projection(), list[int](), OpenModel.read_rows
     handler, setup = projection.handler("E"), projection.setup_hook
     adapted = type(projection)("counts")
     adapted.ownership = projection.ownership
@@ -170,7 +170,7 @@ def test_a_check_reads_one_checkpoint_of_an_engine(
     adapted.on("E")(lambda tx, event: handler(tx.connection.driver_connection, event))
     monkeypatch.setattr(local, "projection", lambda: adapted)
     monkeypatch.setattr(
-        CheckpointSet, "read", lambda s, name, ids: reads.append(len(ids)) or read(s, name, ids)
+        OpenModel, "read_rows", lambda s, name, ids: reads.append(len(ids)) or read(s, name, ids)
     )
     with projecting(local, engine):
         local.until(lambda: equals(reads[-10:], [1] * 10))

@@ -9,7 +9,6 @@ from math import inf
 
 import pyesdb
 from pyesdb.projections.checkpoints.checkpoint import REBUILD_PREFIX, CheckpointRow
-from pyesdb.projections.checkpoints.examined_head import HeadSummary
 from pyesdb.projections.checkpoints.losses import NEVER_ERASED
 from pyesdb.projections.checkpoints.skips import list_positions
 from pyesdb.projections.drivers.target import ModelKey
@@ -17,14 +16,18 @@ from pyesdb.projections.many_stores.model_turn import ModelTurn
 from pyesdb.projections.many_stores.model_watch import ModelWatch
 from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.projections.many_stores.store_turn import NO_EVENTS, StoreChange, StoreTurn
-from pyesdb.projections.many_stores.turn_context import Replaying, Transaction, TurnContext
-from pyesdb.projections.many_stores.worker_projection import WorkerProjection
+from pyesdb.projections.many_stores.turn_context import (
+    Replaying,
+    Transaction,
+    TurnContext,
+    WorkerProjection,
+)
 from pyesdb.projections.one_store.calls import StoreCall, explain_busy
 from pyesdb.projections.one_store.rebuild import RebuildCall
 from pyesdb.projections.read_models.interface import POSTGRES
 from pyesdb.projections.rebuilds.request import OnProgress, RebuildRequest, report_progress
 from pyesdb.projections.status import ProjectionStatus
-from pyesdb.projections.transactions.origin import BatchReader, Window
+from pyesdb.projections.transactions.origin import BatchReader, HeadSummary, Window
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.spans import bookkeeping
 

@@ -4,11 +4,14 @@ PyESDB 0.1.0 created six columns, and each of the next three releases added two.
 those that are missing, so all statements that write may assume every column.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 import pyesdb
 from pyesdb.projections.errors import MigrationRequired
-from pyesdb.projections.read_models.interface import ReadModel, iter_sql_states
+from pyesdb.projections.read_models.interface import (
+    ReadModel,
+    iter_sql_states,
+)
 
 TABLE = "pyesdb_checkpoint"
 
@@ -36,6 +39,8 @@ CREATE_INDEX = (
     f"ON {TABLE} (name, version, length(selections)) WHERE selections IS NOT NULL"
 )
 """Serves `Checkpoint.newest_release`. It is partial, so that no plan prefers it to the key."""
+STORES = "string_to_array(:stores, chr(10))"
+"""The ids in a parameter from `join_lines`."""
 _DUPLICATE_COLUMN = "42701"
 _SERIALIZATION_FAILURE = "40001"
 
@@ -51,6 +56,11 @@ def list_columns(missing: Collection[str] = ()) -> str:
         else:
             columns.append("NULL")
     return ", ".join(columns)
+
+
+def join_lines(values: Iterable[str | int]) -> str:
+    """Encode a list as a string parameter, which all drivers bind in the same way."""
+    return "\n".join(map(str, values))
 
 
 async def find_missing_columns(model: ReadModel) -> list[str] | None:

@@ -4,9 +4,8 @@ import pyesdb
 from pyesdb.projections.drivers import postgres, sqlite
 from pyesdb.projections.drivers.statement_tables import find_written
 from pyesdb.projections.read_models import locks, timeouts
-from pyesdb.projections.read_models.interface import POSTGRES, SQLITE, Write
+from pyesdb.projections.read_models.interface import POSTGRES, SQLITE, StatementTrace, Write
 from pyesdb.projections.read_models.marker import WRITTEN_TABLES
-from pyesdb.projections.read_models.statement_trace import StatementTrace
 
 
 class LibraryModel(sqlite.FileModel):

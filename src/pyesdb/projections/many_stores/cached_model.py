@@ -7,12 +7,27 @@ take any checkpoint between two transactions.
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
+from pyesdb.projections.checkpoints.checkpoint import SELECT_ROWS, to_row
+from pyesdb.projections.checkpoints.table import STORES, join_lines
 from pyesdb.projections.drivers import postgres
 from pyesdb.projections.drivers.target import Target, is_address, read_model
 from pyesdb.projections.many_stores.model_watch import ModelWatch
 from pyesdb.projections.read_models import locks, timeouts
+from pyesdb.projections.read_models.interface import POSTGRES
 from pyesdb.projections.read_models.store_files import read_inode
-from pyesdb.projections.transactions.open_model import LockedRows, OpenModel, Stopping, StopSignal
+from pyesdb.projections.transactions.open_model import (
+    LockedRows,
+    OpenModel,
+    Rows,
+    Stopping,
+    StopSignal,
+)
+
+_FREE_ROWS = f"""store = ANY(ARRAY(
+    SELECT id FROM unnest({STORES}, CAST(string_to_array(:keys, chr(10)) AS bigint[]))
+    AS wanted (id, key) WHERE pg_try_advisory_xact_lock(key)
+)) ORDER BY store FOR UPDATE SKIP LOCKED"""
+_LIMIT_WAITS = f"({POSTGRES.limit_lock_waits}) IS NOT NULL"
 
 
 class ModelInUseError(Exception):
@@ -127,11 +142,24 @@ class CachedModel(OpenModel):
     ) -> LockedRows:
         """Lock the checkpoints that are free, in the open transaction."""
         if self.model.dialect.has_one_writer:
-            return LockedRows(await self.checkpoints.read(name, store_ids))
-        rows = await self.checkpoints.try_lock(self.scope, name, store_ids, wait_s, self._guard)
+            return LockedRows(await self.read_rows(name, store_ids))
+        rows = await self._try_lock(name, store_ids, wait_s)
         skipped = [store_id for store_id in store_ids if store_id not in rows]
-        busy_rows = await self.checkpoints.read(name, skipped) if skipped else {}
+        busy_rows = await self.read_rows(name, skipped) if skipped else {}
         return LockedRows(rows | busy_rows, frozenset(busy_rows))
+
+    async def _try_lock(self, name: str, store_ids: Sequence[str], wait_s: float | None) -> Rows:
+        """In PostgreSQL: lock the checkpoints whose projector lock and row are both free."""
+        if not await self._has_table():
+            return {}
+        keys = join_lines([locks.lock_key(self.scope, name, store_id) for store_id in store_ids])
+        values = {"name": name, "stores": join_lines(store_ids), "keys": keys}
+        conditions = [self._guard, POSTGRES.has_key]
+        if wait_s is not None:
+            conditions.append(_LIMIT_WAITS)
+            values["wait"] = f"{round(wait_s * 1000)}ms"
+        query = SELECT_ROWS + " AND ".join([*conditions, _FREE_ROWS])
+        return {row[0]: to_row(row) for row in await self.model.fetch_all(query, **values)}
 
     async def lock_store(self, name: str, store_id: str, stopped: Stopping) -> LockedRows:
         """Like `OpenModel.lock_store`, and try to take the projector's lock."""
@@ -144,7 +172,7 @@ class CachedModel(OpenModel):
                 key = locks.lock_key(self.scope, name, store_id)
                 statement = f"{postgres.TRY_TRANSACTION_LOCK}, {self._guard}"
                 if not (await model.fetch(statement, key=key))[0]:
-                    rows = await self.checkpoints.read(name, store_ids)
+                    rows = await self.read_rows(name, store_ids)
                     return LockedRows(rows, frozenset(store_ids))
             return LockedRows({})
 
@@ -186,7 +214,8 @@ class CachedModel(OpenModel):
             await self.roll_back()
             had_other_writer = model.has_other_writer()
         finally:
-            self._model = self._checkpoints = self._locks = self._round = None
+            self._model = self._locks = self._round = None
+            self.has_seen_table = False
             self._written.clear()
             self._has_timed_out = False
             try:

@@ -41,11 +41,16 @@ lazy import asyncio
 
 import pyesdb
 from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
-from pyesdb.projections.checkpoints.examined_head import HeadSummary, is_confirmed
 from pyesdb.projections.checkpoints.failures import FailureKind, is_worth_recording
 from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.projections.transactions.checks import CheckpointChecks
-from pyesdb.projections.transactions.origin import BatchReader, Origin, Window
+from pyesdb.projections.transactions.origin import (
+    BatchReader,
+    HeadSummary,
+    Origin,
+    Window,
+    is_confirmed,
+)
 from pyesdb.projections.transactions.verdict import Gap
 
 type Error = Exception | asyncio.CancelledError
@@ -122,6 +127,8 @@ class StoreTurn:
     """The checkpoint of a busy store, if it exists and could be read."""
     row: CheckpointRow | None = None
     """The checkpoint as this turn has last read it."""
+    committed_row: CheckpointRow | None = None
+    """What this turn's last batch has written. The next batch need not judge that row again."""
     is_alone: bool = False
     """Whether the store needs its own transaction, because a shared one has failed."""
     gap: Gap | None = None

@@ -6,13 +6,17 @@ lazy from concurrent.futures import ThreadPoolExecutor
 
 import pyesdb
 from pyesdb.projections.checkpoints.checkpoint import Checkpoint, History, new_owner
-from pyesdb.projections.checkpoints.examined_head import HeadSummary
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.drivers.target import Target, read_model
 from pyesdb.projections.read_models.interface import SQLITE
 from pyesdb.projections.transactions.checks import CheckpointChecks
 from pyesdb.projections.transactions.open_model import OpenModel, StopSignal
-from pyesdb.projections.transactions.origin import EitherFollower, Origin, to_read_cursor
+from pyesdb.projections.transactions.origin import (
+    EitherFollower,
+    HeadSummary,
+    Origin,
+    to_read_cursor,
+)
 from pyesdb.runtime.concurrency.blocking import finish, run_inline
 lazy from pyesdb.api.for_workers import store_types
 lazy from pyesdb.projections.transactions.shielding import ShieldedSteps, ThreadedSteps

@@ -11,8 +11,7 @@ from typing import NamedTuple
 import pyesdb
 from pyesdb.projections.check_result import RowDifference, Value
 from pyesdb.projections.owned.catalog import Column, ForeignKey
-from pyesdb.projections.owned.rows import OwnedRows
-from pyesdb.projections.owned.tables import OwnedTable
+from pyesdb.projections.owned.rows import OwnedRows, OwnedTable
 from pyesdb.projections.ownership import quote
 from pyesdb.projections.read_models.interface import SQLITE, Row
 

@@ -21,9 +21,8 @@ from pyesdb.projections.drivers.statement_tables import (
 from pyesdb.projections.owned.catalog import Catalog
 from pyesdb.projections.owned.orm_models import translate_schema
 from pyesdb.projections.ownership import Ownership, TableName
-from pyesdb.projections.read_models.interface import SQLITE, ReadModel
+from pyesdb.projections.read_models.interface import SQLITE, ReadModel, Reads
 from pyesdb.projections.read_models.marker import LISTED_NAME, Marker
-from pyesdb.projections.read_models.statement_trace import Reads
 
 RECHECK_S = 1.0
 """A connection examines a statement at most this often. Handlers may read the application's tables

@@ -8,10 +8,8 @@ because they include the changes that a savepoint has undone.
 from collections.abc import Mapping, Sequence
 
 from pyesdb.projections.checkpoints.checkpoint import Checkpoint
-from pyesdb.projections.checkpoints.checkpoint_sets import join_lines
-from pyesdb.projections.checkpoints.table import TABLE
-from pyesdb.projections.owned.rows import OwnedRows
-from pyesdb.projections.owned.tables import OwnedTable
+from pyesdb.projections.checkpoints.table import TABLE, join_lines
+from pyesdb.projections.owned.rows import OwnedRows, OwnedTable
 from pyesdb.projections.read_models.interface import Row
 
 SCAN_PAGES = 256

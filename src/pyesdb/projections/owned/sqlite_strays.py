@@ -6,8 +6,7 @@ one would silently name another row.
 
 from collections.abc import Sequence
 
-from pyesdb.projections.owned.rows import OwnedRows
-from pyesdb.projections.owned.tables import OwnedTable
+from pyesdb.projections.owned.rows import OwnedRows, OwnedTable
 from pyesdb.projections.ownership import quote
 
 _CREATE_STATE = """CREATE TEMP TABLE IF NOT EXISTS pyesdb_owned (

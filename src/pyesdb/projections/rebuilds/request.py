@@ -34,6 +34,10 @@ class RebuildRequest:
                 raise pyesdb.RequestError(f"{name} must be True or False, not {value!r:.60}.")
 
 
+class RebuildNotDueError(Exception):
+    """The checkpoint or the summarized head has changed since the caller decided to rebuild."""
+
+
 def report_progress(on_progress: OnProgress | None, done: int, total: int) -> None:
     """Call `on_progress`, if there is one."""
     if on_progress is not None:

@@ -8,13 +8,17 @@ from typing import Protocol
 import msgspec
 
 from pyesdb.platform.forks import leak
-from pyesdb.projections.checkpoints.checkpoint_sets import CheckpointSet, Rows
+from pyesdb.projections.checkpoints.checkpoint import READ_ONE, SELECT_ROWS, CheckpointRow, to_row
+from pyesdb.projections.checkpoints.table import STORES, find_missing_columns, join_lines
 from pyesdb.projections.declaration import Stoppable
 from pyesdb.projections.drivers.sqlite import is_busy
-from pyesdb.projections.read_models.interface import ReadModel, pause, unwrap_error
+from pyesdb.projections.read_models.interface import ReadModel, Row, pause, unwrap_error
 from pyesdb.projections.read_models.written_tables import WrittenTables
 from pyesdb.runtime.concurrency.blocking import run_inline
 
+Rows = dict[str, CheckpointRow]
+"""Checkpoints by the id of their store."""
+_READ_MANY = SELECT_ROWS + f"store = ANY({STORES})"
 Stopping = Callable[[], bool]
 """Returns whether to give up waiting for other connections."""
 
@@ -77,7 +81,8 @@ class OpenModel:
         self.run = run
         self._run_shielded = run_shielded
         self._pid = os.getpid()
-        self._checkpoints: CheckpointSet | None = None
+        self.has_seen_table = False
+        """Whether the table of checkpoints was complete. Clear this to check it again."""
         self._written: dict[str, WrittenTables] = {}
         self._in_transaction = False
         self.is_only_reading = False
@@ -91,12 +96,6 @@ class OpenModel:
         if self._model is None:
             raise RuntimeError("The read model is not open.")
         return self._model
-
-    @property
-    def checkpoints(self) -> CheckpointSet:
-        """The checkpoints, once a transaction has begun."""
-        self._checkpoints = self._checkpoints or CheckpointSet(self.model)
-        return self._checkpoints
 
     def written_tables(self, name: str) -> WrittenTables:
         """Return the observer of a projection's writes on this connection."""
@@ -143,7 +142,7 @@ class OpenModel:
 
     async def _disconnect(self) -> None:
         self._in_transaction = False
-        self._checkpoints = None
+        self.has_seen_table = False
         self._written.clear()
         await self.shield(self.model.close())
 
@@ -223,6 +222,26 @@ class OpenModel:
 
     # -- the first statements of a turn's transaction
 
+    async def _has_table(self) -> bool:
+        """A table that is not migrated appears empty, which leads to the takeover's migration."""
+        if not self.has_seen_table:
+            self.has_seen_table = await find_missing_columns(self.model) == []
+        return self.has_seen_table
+
+    async def read_rows(self, name: str, store_ids: Sequence[str], *, lock: bool = False) -> Rows:
+        """Return the checkpoints that exist. `lock` waits for the rows, and locks them."""
+        model = self.model
+        if not (self.has_seen_table or await self._has_table()):
+            return {}
+        rows: list[Row] = []
+        if lock or model.dialect.is_file:
+            query = READ_ONE + model.dialect.with_keepalives + model.dialect.lock_row
+            for store_id in store_ids:
+                rows += await model.fetch_all(query, name=name, store=store_id)
+        else:
+            rows += await model.fetch_all(_READ_MANY, name=name, stores=join_lines(store_ids))
+        return {row[0]: to_row(row) for row in rows}
+
     async def read(self, name: str, store_ids: Sequence[str], stopped: Stopping) -> LockedRows:
         """Read checkpoints without a lock. All stores are busy if a writer blocks the readers."""
         return await self._read_unlocked(name, store_ids, stopped, busy=())
@@ -232,7 +251,7 @@ class OpenModel:
     ) -> LockedRows:
         try:
             if await self.begin(stopped, reading=True):
-                return LockedRows(await self.checkpoints.read(name, store_ids), frozenset(busy))
+                return LockedRows(await self.read_rows(name, store_ids), frozenset(busy))
         except Exception as error:
             if not is_busy(unwrap_error(error)):
                 raise
@@ -249,7 +268,7 @@ class OpenModel:
 
     async def lock_rows(self, name: str, store_ids: Sequence[str]) -> LockedRows:
         """Lock the checkpoints in the open transaction."""
-        return LockedRows(await self.checkpoints.read(name, store_ids, lock=True))
+        return LockedRows(await self.read_rows(name, store_ids, lock=True))
 
     async def lock_store(self, name: str, store_id: str, stopped: Stopping) -> LockedRows:
         """Begin a transaction for one store, whose checkpoint may be missing.

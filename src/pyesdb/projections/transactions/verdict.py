@@ -4,20 +4,23 @@ The worker, `run`, the rebuild, `status` and `wait_for` all ask it. What only a 
 caller finds out, and passes in `StoreFacts`.
 """
 
+from collections.abc import Mapping
 from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
 
 import pyesdb
+from pyesdb.model.erasures import ErasureTimes, find_erasure_times
 from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History, Release
-from pyesdb.projections.checkpoints.selections import Use
+from pyesdb.projections.checkpoints.losses import NEVER_ERASED, WAS_ERASED, Losses
+from pyesdb.projections.checkpoints.selections import Selection, Use
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.errors import HandlersChanged, ProjectionGap, ProjectionSuperseded
-from pyesdb.projections.transactions.erasures import ErasuresByType, add_erasures
 
 _HAS_RETURNED = "A restore has brought back scavenged events that the rows lack."
 _MAY_HAVE_EFFECTS = "The store was restored, and a failed batch may have left undone effects."
+ErasuresByType = Mapping[bytes, ErasureTimes] | None
 
 
 class Gap(msgspec.Struct, frozen=True):
@@ -185,6 +188,56 @@ def _move_to_restored_store(
     return replace(
         row, history=facts.history, position=position, release=release, losses=losses, failure=None
     )
+
+
+def find_erasures(selection: Selection, by_type: ErasuresByType) -> ErasureTimes:
+    """Return the last erasures of the types that are both selected and handled."""
+    if not by_type:
+        return NEVER_ERASED
+    selected = find_erasure_times(by_type, selection.select)
+    if selection.types is None:
+        return selected
+    handled = find_erasure_times(by_type, pyesdb.select.event_type(*selection.types))
+    changed = min(selected.changed, handled.changed)
+    return ErasureTimes(changed, min(selected.archived, handled.archived))
+
+
+def has_new_erasure(declared: BaseProjection, row: CheckpointRow, by_type: ErasuresByType) -> bool:
+    """Whether the rows may have erased data, and the checkpoint does not record that yet."""
+    return add_erasures(declared, row, by_type) != row.losses
+
+
+def add_erasures(declared: BaseProjection, row: CheckpointRow, by_type: ErasuresByType) -> Losses:
+    """Return a row's losses after the store's erasures. Neither kind stops the projection.
+
+    A stream may have been erased only to archive it, so an operator decides about its rows.
+    """
+    losses = row.losses
+    if not (by_type and row.handled.position):
+        return losses
+    known = losses.build.erasures
+    # a removed handler has still built rows
+    selections = {declared.selection(), *row.builders}
+    times = [known, *(find_erasures(selection, by_type) for selection in selections)]
+    latest = ErasureTimes(max(one.changed for one in times), max(one.archived for one in times))
+    is_changed = latest.changed > known.changed
+    is_automatic = follows_lifecycle(declared)
+    if is_changed and is_automatic:
+        losses = losses.with_outdated(WAS_ERASED)
+    if latest.archived > known.archived or (is_changed and not is_automatic):
+        losses = replace(losses, has_erased_data=True)
+    return losses.with_build(erasures=latest)
+
+
+def follows_lifecycle(declared: BaseProjection) -> bool:
+    """Whether a worker deletes the rows of a purged store, and rebuilds a replaced store's rows."""
+    return declared.auto_rebuild and declared.can_rebuild
+
+
+def is_set_back(declared: BaseProjection, row: CheckpointRow, history: History) -> bool:
+    """Whether a row of another history is rebuilt, if a restore with `replace` has ended that."""
+    facts = StoreFacts(history, replaced_history=row.history)
+    return isinstance(judge(declared, row, facts), Rebuild)
 
 
 def goes_back(declared: BaseProjection, row: CheckpointRow) -> bool:

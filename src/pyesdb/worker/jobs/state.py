@@ -15,8 +15,8 @@ from pyesdb.model.losses import LossKind
 from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.projections import HandlerFailed, ProjectionSuperseded
 from pyesdb.projections.checkpoints.checkpoint import History
-from pyesdb.projections.checkpoints.examined_head import HeadSummary
 from pyesdb.projections.many_stores.store_progress import StoreProgress
+from pyesdb.projections.transactions.origin import HeadSummary
 from pyesdb.runtime.concurrency.signals import Signal
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.declaration import ConsumerPlan, Defer, ProjectionPlan
