@@ -122,8 +122,9 @@ def test_the_feed_claims_new_events_in_a_cluster(
 
 
 def test_parallel_batches_with_a_start_time_work_for_a_store_on_another_node(
-    served: Served, tmp_path: Path
+    served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("pyesdb.worker.declaration._NOW_S", 0)  # `after` is a new event's time
     with pyesdb.open(served.url(1), timeout=60) as db:
         rig, store = (
             Harness(db, served.url(0), tmp_path, is_async=False),

@@ -12,7 +12,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import Projection
 from pyesdb.server.access.rights import Identity
-from pyesdb.worker import probes
+from pyesdb.worker import declaration, probes
 from pyesdb.worker.consumers import calls
 from pyesdb.worker.projections import runner
 from tests.support.server.tools import serving
@@ -29,7 +29,8 @@ def metrics(worker: Any, name: str) -> dict[str, float]:
     }
 
 
-def test_the_lag_is_summed_over_the_served_stores(rig: Harness) -> None:
+def test_the_lag_is_summed_over_the_served_stores(rig: Harness, monkeypatch: Any) -> None:
+    monkeypatch.setattr(declaration, "_NOW_S", 0)  # `after` is the time of a new event
     worker = rig.worker()
     worker.consumer("notes", select.everything)(rig.note)
     worker.projection(rig.projection(), into=rig.into)
