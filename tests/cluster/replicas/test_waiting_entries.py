@@ -157,24 +157,24 @@ def test_a_roll_call_counts_the_entries_and_a_sync_applies_them(late):
     assert not late.file.exists()
 
 
-def test_a_sync_opens_a_late_replica_once_and_closes_it(late, monkeypatch):
-    until(lambda: not late.other.running("shop") or not late.other.running("shop").files.is_open)
+def test_a_sync_opens_a_late_replica_only_once(late, monkeypatch):
     reread = Mock(wraps=replica_files._read_file_state)
     monkeypatch.setattr(replica_files, "_read_file_state", reread)
     assert late.state(durable=True, marks=True).marks[late.entry]
     assert [read for read in reread.call_args_list if read.kwargs["durable"]] == []
-    assert not late.file.with_name("store.db-wal").stat().st_size
 
 
-@pytest.mark.parametrize("is_open", [True, False])
-def test_a_sync_reaches_the_log_unless_a_checkpoint_has_emptied_it(shop, monkeypatch, is_open):
+@pytest.mark.parametrize("has_room", [True, False])
+def test_a_synced_replica_stays_open_if_there_is_room(shop, monkeypatch, has_room):
+    """Otherwise its close has emptied the write-ahead log, which then needs no sync."""
     shop.append_waiting()
-    if is_open:
-        assert data_in(shop.database.store("shop")) == shop.data
+    if not has_room:
+        monkeypatch.setattr(shop.other.open_stores.budget, "stores", 0)
     sync = Mock(wraps=sqlite_files.sync)
     monkeypatch.setattr(sqlite_files, "sync", sync)
     assert shop.state(durable=True).entry == shop.entry
-    assert (call(shop.file.with_name("store.db-wal")) in sync.call_args_list) == is_open
+    assert shop.other.running("shop").files.is_open == has_room
+    assert (call(shop.file.with_name("store.db-wal")) in sync.call_args_list) == has_room
 
 
 def test_a_small_replica_is_sent_with_its_waiting_entries(shop):
