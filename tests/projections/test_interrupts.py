@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import linecache
 import os
 import signal
 import sqlite3
@@ -34,6 +35,8 @@ class Interrupting:
             return None  # of what a callback raises, sqlite3 makes another error
         if code.co_filename == locks.__file__:
             return None  # a signal never comes between the end of a `with` and its lock's release
+        if "with self._mutex:" in linecache.getline(code.co_filename, frame.f_lineno):
+            return self  # the same: the tracer gets this line again just before the release
         if what == "line":
             if not self.left:
                 sys.settrace(None)
