@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
+from benchmarks.against.projecting import Projected, open_projected
 from benchmarks.contestants import ours, served
 from benchmarks.measuring import prepared, volume_emulator
 from benchmarks.measuring.callers import Appending, Tasks, Threads
@@ -368,6 +369,18 @@ def _idle_us(application: journey_sides.Application) -> Round:
     return measure
 
 
+def _projecting(
+    title: str,
+    measure: Callable[[Projected, float], float],
+    events: int = STORED,
+    *,
+    has_postgres: bool = False,
+) -> Comparison:
+    opener = partial(open_projected, events=events, has_postgres=has_postgres)
+    unit = "events/s" if events else "us"
+    return Comparison(f"projection, {title}", unit, opener, lambda side: partial(measure, side))
+
+
 COMPARISONS = {
     "single": Comparison("embedded, one caller", "events/s", ours.embedded, _rate(1)),
     "batches": Comparison("embedded, batches of 1000", "events/s", ours.embedded, _rate(1000)),
@@ -412,6 +425,12 @@ COMPARISONS = {
     "restore": _restores("a base", is_from_base=True),
     "restore-entries": _restores("entries", is_from_base=False),
     "processes": _served("2,000 stores, two processes", 2000, load="cheap", processes=2),
+    "catch-up": _projecting("catch_up into SQLite", Projected.catch_up),
+    "catch-up-postgres": _projecting(
+        "catch_up into PostgreSQL", Projected.catch_up, 10_000, has_postgres=True
+    ),
+    "rebuild": _projecting("rebuild in SQLite", Projected.rebuild),
+    "projector": _projecting("median delay of run", Projected.follow, 0),
     "journey": Comparison(
         "journey, a SQLite file per tenant", "events/s", _application, _journey, seconds=2
     ),
