@@ -482,6 +482,24 @@ def test_a_changing_table_of_the_application_stops_only_edited_functions(
         kit.catch_up(release("1.1", 100 if source == "rates" else 1))
 
 
+@on("sqlite")
+def test_a_discarded_difference_is_unchecked_although_another_store_is_confirmed(
+    kit: Kit, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def release(library: str) -> Any:
+        monkeypatch.setattr(fingerprints, "describe_modules", lambda _: library)
+        rate = "(SELECT n FROM rates WHERE shop = :shop)"
+        return declare_orders(kit, f"UPDATE orders SET n = {rate} WHERE id = :id")
+
+    create(kit, ORDERS, "CREATE TABLE rates (shop TEXT, n INTEGER)")
+    kit.change("INSERT INTO rates VALUES ('s', 2), ('t', 2)")
+    place(kit, release("1.0"), store_ids="s t")
+    kit.change("UPDATE rates SET n = 3 WHERE shop = 't'")
+    place(kit, upgraded := release("1.1"), store_ids="s t")
+    statuses = [upgraded.status(kit.db.store(store_id), kit.target) for store_id in "st"]
+    assert [(one.error, one.is_unchecked) for one in statuses] == [(None, False), (None, True)]
+
+
 RATES = """
 RATE = 1
 class Rates:

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from sqlalchemy import ForeignKey, func, insert, orm, select
+from sqlalchemy import ForeignKey, insert, orm
 
 from pyesdb import RequestError
 from pyesdb.projections import Projection
@@ -246,8 +246,8 @@ def test_a_session_may_load_the_rows_that_refer_to_a_deleted_one(kit: Kit) -> No
 
 
 @on("alchemy-sqlite-session", "alchemy-postgres-session")
-@pytest.mark.parametrize("lazy", ["joined", "selectin", "subquery"])
-def test_a_mapping_may_load_the_table_eagerly(kit: Kit, lazy: Any) -> None:
+@pytest.mark.parametrize("lazy", ["joined", "selectin", "subquery", "select"])
+def test_an_eager_load_is_a_look_up(kit: Kit, lazy: Any) -> None:
     class Base(orm.DeclarativeBase):
         pass
 
@@ -260,29 +260,20 @@ def test_a_mapping_may_load_the_table_eagerly(kit: Kit, lazy: Any) -> None:
         id: orm.Mapped[str] = orm.mapped_column(ForeignKey("products.id"), primary_key=True)
         shop: orm.Mapped[str]
         product = orm.relationship(Product, lazy=lazy)
-        later = orm.relationship(Product, viewonly=True)
 
-    def run(read: Any) -> Any:
-        def handle(tx: Any, event: Any) -> None:
-            tx.execute(insert(Order).values(id=f"s/{event.position}", shop=event.store))
-            read(tx, tx.get(Order, f"s/{event.position}"))
-
-        orders = Projection("orders")
-        orders.owns(Order, store="shop")
-        orders.on("Placed")(handle)
-        return kit.catch_up(orders)
+    def handle(tx: Any, event: Any) -> None:
+        tx.execute(insert(Order).values(id=f"s/{event.position}", shop=event.store))
+        tx.get(Order, f"s/{event.position}")
 
     start(kit)
-    for look_up in (
-        lambda tx, _: tx.scalars(select(Product)).all(),
-        lambda tx, _: tx.scalars(select(Order).join(Order.product)).all(),
-        lambda tx, _: tx.scalars(select(Order).options(orm.joinedload(Order.later))).all(),
-        lambda tx, _: tx.scalars(select(Order).options(orm.selectinload(Order.later))).all(),
-        lambda tx, _: tx.scalar(select(func.count()).select_from(Order).join(Order.product)),
-    ):
+    orders = Projection("orders")
+    orders.owns(Order, store="shop")
+    orders.on("Placed")(handle)
+    if lazy != "select":
         with pytest.raises(RequestError, match=REFUSAL):
-            run(look_up)
-    assert run(lambda tx, _: tx.query(Order).limit(1).all()).lag == 0
+            kit.catch_up(orders)
+        orders.also_reads(Product)
+    assert kit.catch_up(orders).lag == 0
 
 
 @on("django-sqlite", "django-postgres")

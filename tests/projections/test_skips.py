@@ -2,6 +2,7 @@
 
 import sqlite3
 from collections.abc import Callable
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -27,6 +28,13 @@ def reject(number: int) -> str:
 
 def accept(_number: int) -> str:
     return "SELECT 1"
+
+
+def fill_sqlite() -> str:
+    with closing(sqlite3.connect(":memory:")) as full:
+        full.execute("PRAGMA max_page_count = 1")
+        full.execute("CREATE TABLE t (x)")
+    raise AssertionError("The disk is not full.")
 
 
 def declare_totals(
@@ -163,13 +171,7 @@ def test_an_outage_skips_nothing(kit: Kit) -> None:
             return "SELECT 1"
         if kit.schema:
             return "DO $$ BEGIN RAISE disk_full; END $$"
-        full = sqlite3.connect(":memory:")
-        try:
-            full.execute("PRAGMA max_page_count = 1")
-            full.execute("CREATE TABLE t (x)")
-        finally:
-            full.close()
-        raise AssertionError("The disk is not full.")
+        return fill_sqlite()
 
     kit.append("a", 1, BAD)
     during_outage = declare_totals(kit, fill_disk)
@@ -259,6 +261,28 @@ def test_an_event_that_fails_only_in_an_operators_rebuild(kit: Kit) -> None:
         skip(kit, strict)
 
 
+@pytest.mark.parametrize("since", ["another skip", "an outage", "an edit", "a version"])
+def test_the_failure_of_an_earlier_rebuild_is_not_skipped(lite: Kit, since: str) -> None:
+    lite.append("a", BAD)
+    lite.catch_up(declare_totals(lite, accept))
+    with pytest.raises(HandlerFailed):
+        lite.rebuild(totals := declare_totals(lite))
+    if since == "another skip":
+        lite.append("a", BAD)
+        assert fail_and_skip(lite, totals).position == 2
+    elif since == "an outage":
+        lite.append("a", BAD)
+        with pytest.raises(HandlerFailed, match="full"):
+            lite.catch_up(declare_totals(lite, lambda _: fill_sqlite()))
+    elif since == "an edit":
+        totals = declare_totals(lite, accept)
+        totals.trial.code = "v2-corrected"
+    else:
+        totals = declare_totals(lite, version=1)
+    with pytest.raises(pyesdb.ConflictError, match="has no failed event"):
+        skip(lite, totals)
+
+
 @on("sqlite", "psycopg", "async-sqlite")
 def test_an_event_stays_skipped_through_a_set_back_that_keeps_it(kit: Kit) -> None:
     def set_back(name: str) -> list[Any]:
@@ -272,10 +296,9 @@ def test_an_event_stays_skipped_through_a_set_back_that_keeps_it(kit: Kit) -> No
     kit.call(kit.db.backup_store, "s", kit.folder / "after")
     kit.append("a", 4)
     kit.catch_up(totals)
-    [entry] = set_back("after")
-    assert (entry.skipped, entry.error, entry.lag) == ((2,), None, 0)
+    assert (set_back("after"), kit.status(totals).skipped) == ([], (2,))
     assert kit.totals() == {"a": (2, 1), "b": (7, 1)}
-    assert set_back("before") == []
+    assert (set_back("before"), kit.status(totals).skipped) == ([], ())
 
 
 def test_another_event_at_the_recorded_position_is_not_skipped(lite: Kit) -> None:
@@ -363,5 +386,5 @@ def test_a_worker_passes_a_failed_commit_beside_other_stores(kit: Kit) -> None:
     with pytest.raises(HandlerFailed):
         work(kit, invoices)
     skip(kit, invoices)
-    assert [(entry.store_id, entry.skipped) for entry in work(kit, invoices)] == [("s", (2,))]
+    assert (work(kit, invoices), kit.status(invoices).skipped) == ([], (2,))
     assert list_invoices(kit) == [1, 1, 3]

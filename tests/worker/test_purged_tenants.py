@@ -15,7 +15,7 @@ from pyesdb.cli.output import show
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile, trash
 from pyesdb.engine.node.catalog.catalog import Catalog
-from pyesdb.projections import Projection
+from pyesdb.projections import HandlerFailed, Projection
 from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.checkpoints.fates import StoreAudit
 from pyesdb.worker import SomeStoresFailed
@@ -216,6 +216,50 @@ def test_rows_that_have_stayed_go_when_a_new_tenant_takes_the_id(
         join(local, "t-a", *names)
         work(worker)
     assert (list_customers(local, "t-a"), worker.behind("customers")) == (names, [])
+
+
+def test_rows_that_have_stayed_go_when_a_copy_of_another_tenant_takes_the_id(rig: Harness) -> None:
+    worker = start(rig, "t-a")
+    join(rig, "template", "bob")
+    leave(rig, "t-a", "expired")
+    rig.db.copy_store("template", "t-a")
+    work(worker)
+    assert list_customers(rig, "t-a") == ["bob"]
+
+
+@pytest.mark.parametrize("way", ["selected first", "selected last", "moved", "moved, then reused"])
+def test_rows_that_have_stayed_are_kept_for_a_tenant_that_returns_or_has_moved(
+    local: Harness, way: str
+) -> None:
+    db = local.db
+    join(local, "t-a", "bob")
+    worker = start(local, "t-a")
+    db.store("t-a").delete_stream("ada")
+    db.store("t-a").scavenge()
+    if way.startswith("moved"):
+        db.freeze_store("t-a")
+        expire(local, "t-a")
+        if way != "moved":
+            db.create_store("t-a")
+            leave(local, "t-a", "expired")
+        db.create_store("t-a")
+    else:
+        joined = pyesdb.select.event_type("Joined")
+        db.copy_store("t-a", "spare", select=joined if way == "selected first" else None)
+        db.remove_store("t-a")
+        db.copy_store("spare", "t-a", select=joined if way == "selected last" else None)
+        db.erase_from_trash("t-a", keep_backups=True)
+    with pytest.raises(pyesdb.HistoryChanged):
+        work(worker)
+    assert list_customers(local, "t-a") == ["ada", "bob"]
+    assert [entry.loss for entry in worker.behind("customers")] == ["history"]
+    execute(
+        local, "CREATE TRIGGER no BEFORE INSERT ON customers BEGIN SELECT raise(ABORT, ''); END"
+    )
+    join(local, "t-a", "cy")
+    with pytest.raises(HandlerFailed):
+        worker.rebuild("customers", store_id="t-a")
+    assert list_customers(local, "t-a") == ["ada", "bob"]
 
 
 def test_rows_that_have_stayed_are_kept_for_a_restore_of_their_store(local: Harness) -> None:

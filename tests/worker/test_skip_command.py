@@ -68,6 +68,7 @@ def test_one_command_gets_a_running_worker_past_an_event(
         assert "TypeError: int() argument" in answer.out
         rig.until(lambda: read_numbers(rig.into("all")) == [1, 2, 4])
         assert 'pyesdb_worker_skipped_events{name="numbers"} 1.0' in worker.metrics()
+    assert result_of(operator.behind("numbers")) == []
     answer = command(operator, "--status")
     assert (answer.code, "numbers skips 1 event of t-a, at 3." in answer.out) == (0, True)
     assert [line["skipped"] for line in command(operator, "--status", "--json").documents] == [[3]]
@@ -116,7 +117,7 @@ def test_an_event_stays_skipped_if_its_worker_is_killed(tmp_path: Path, task: st
     assert child.returncode == -signal.SIGKILL
     worker.run_until_idle()
     assert read_numbers(tmp_path / "read.db") == [1, 2, 4]
-    assert [entry.skipped for entry in worker.behind("numbers")] == [(3,)]
+    assert [entry.skipped for entry in worker.behind("numbers", with_skipped=True)] == [(3,)]
 
 
 def open_worker(folder: Path, convert: Callable[[Any], int]) -> Worker:

@@ -34,8 +34,8 @@ class ProjectionStatus:
     skipped: tuple[int, ...] = ()
     """The positions of the events that an operator has skipped; see `Projection.skip`."""
     is_unchecked: bool = False
-    """Whether changed handlers have continued the rows although no check could confirm them, for
-    example because all stores are too large. This ends with a rebuild, or a confirmed change."""
+    """Whether changed handlers have continued the rows without a check that confirmed them, or
+    despite a difference. This ends with a rebuild, or a confirmed change."""
 
     @property
     def lag(self) -> int:

@@ -32,6 +32,7 @@ class _Store:
     key: _Key
     continues: set[_Key]
     is_replacement: bool
+    is_new_tenant: bool
     fate: Fate = "live"
     is_purging: bool = False
     """An old audit log records a purge only in StoreRemoved."""
@@ -61,7 +62,8 @@ class StoreAudit:
     def _add(self, key: _Key, fields: Mapping[str, Any]) -> None:
         continues = {_to_key(item["incarnation"], item) for item in fields.get("continues", ())}
         self._stores.pop(key[0], None)
-        self._stores[key[0]] = _Store(key, continues, bool(fields.get("replace")))
+        is_new_tenant = bool(fields.get("is_new_tenant"))
+        self._stores[key[0]] = _Store(key, continues, bool(fields.get("replace")), is_new_tenant)
 
     def _change(self, store: _Store, kind: str, data: Mapping[str, Any]) -> None:
         if kind == "StoreCreateFailed":
@@ -75,18 +77,18 @@ class StoreAudit:
             store.fate = "purged" if data.get("purged") or store.is_purging else "expired"
             store.drops_rows = store.fate == "purged" or bool(data.get("drops_rows"))
 
-    @property
-    def drops_any_rows(self) -> bool:
-        """Whether `drops_rows` may be true for any history."""
-        return any(store.drops_rows for store in self._stores.values())
-
     def drops_rows(self, history: History) -> bool:
-        """Whether a worker deletes a checkpoint's rows, even if no new tenant has taken the id."""
-        return self.is_erased(history) and self._list_stores(history)[-1].drops_rows
+        """Whether a worker deletes a checkpoint's rows.
 
-    def is_erased(self, history: History) -> bool:
-        """Whether no store of this database has this history any more, not even in the trash."""
-        return self.find_fate(history) in ("purged", "expired")
+        Rows that have outlasted an erasure go only if each later store is a new tenant, who would
+        see them. A tenant that returns or has moved needs them.
+        """
+        if self.find_fate(history) not in ("purged", "expired"):
+            return False
+        erased = self._list_stores(history)[-1]
+        stores = list(self._stores.values())
+        later = stores[stores.index(erased) + 1 :]
+        return erased.drops_rows or (bool(later) and all(store.is_new_tenant for store in later))
 
     def _list_stores(self, history: History) -> list[_Store]:
         key = _from_history(history)

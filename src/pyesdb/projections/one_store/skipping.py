@@ -44,12 +44,14 @@ async def _refuse_older_workers(call: StoreCall) -> None:
 
 
 def _find_failed_event(call: StoreCall, row: CheckpointRow | None) -> tuple[CheckpointRow, Skip]:
-    """The event that blocks the store comes before the one of an operator's rebuild."""
+    """A rebuild's event counts only for the same release, and while nothing else fails."""
     label = f"Projection {call.name!r} of store {call.store_id!r}"
     failure = row.failure if row else None
     skip = failure.event if failure else None
-    if row and skip is None:
-        skip = row.losses.failed_in_rebuild
+    if row and row.losses.failed_in_rebuild and not failure:
+        event, version, code = row.losses.failed_in_rebuild
+        if version == call.declared.version and code == call.declared.trial.code:
+            skip = event
     if row is None or skip is None:
         advice = f"Its last failure: {failure.error}" if failure else "Check its status."
         raise pyesdb.ConflictError(f"{label} has no failed event. Nothing was skipped. {advice}")
@@ -68,14 +70,13 @@ def _find_failed_event(call: StoreCall, row: CheckpointRow | None) -> tuple[Chec
 
 async def _record(call: StoreCall) -> SkippedEvent:
     row, skip = _find_failed_event(call, await call.checkpoint.read(lock=True))
-    losses = replace(row.losses, skipped=merge_skips(row.losses.skipped, (skip,)))
-    if losses.failed_in_rebuild and losses.failed_in_rebuild.position == skip.position:
-        losses = replace(losses, failed_in_rebuild=None)
+    skipped = merge_skips(row.losses.skipped, (skip,))
+    losses = replace(row.losses, skipped=skipped, failed_in_rebuild=None)
     if skip.position <= row.position:  # the rows have its effect, which a trial would miss
         losses = replace(losses, is_accepted=True)
     await call.checkpoint.record_losses(losses)
     error = None
-    if row.failure and row.failure.event:
+    if row.failure:
         error = row.failure.error
         await call.checkpoint.record_failure(None)
     return SkippedEvent(call.name, call.store_id, skip.position, uuid.UUID(skip.id), error)

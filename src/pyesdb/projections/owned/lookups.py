@@ -1,9 +1,8 @@
 """Refuses handlers that read a table which another projection owns.
 
 The other projection has its own checkpoint, so a handler sees its past or its future, and a rebuild
-gives other rows. These reads are no look-up: a foreign key's check, a trigger's reads, an ORM's
-search for the rows that refer to a deleted row, and the eager loads of a SQLAlchemy mapping. What a
-function of the database reads is not seen.
+gives other rows. These reads are no look-up: a foreign key's check, a trigger's reads, and an ORM's
+search for the rows that refer to a deleted row. What a function of the database reads is not seen.
 """
 
 import time

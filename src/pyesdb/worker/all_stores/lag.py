@@ -85,7 +85,12 @@ async def total_lag(declaration: Declaration, name: object, database: EitherData
 
 
 async def list_behind(
-    declaration: Declaration, name: object, database: EitherDatabase, on_progress: OnProgress | None
+    declaration: Declaration,
+    name: object,
+    database: EitherDatabase,
+    on_progress: OnProgress | None,
+    *,
+    with_skipped: bool,
 ) -> list[StoreLag]:
     """See `Worker.behind`."""
     check_progress(on_progress)
@@ -94,7 +99,8 @@ async def list_behind(
     meter, entries = LagMeter(database, plan, states), list[StoreLag]()
 
     async def add(store: EitherStore) -> None:
-        if entry := await meter.measure(store):
+        entry = await meter.measure(store)
+        if entry and (with_skipped or entry.version is None or _is_behind(entry)):
             entries.append(entry)
 
     errors = await StoreWalk(declaration, database, plan).run(
@@ -147,25 +153,22 @@ async def list_frozen(declaration: Declaration, database: EitherDatabase) -> lis
 
 
 def to_store_lag(status: ProjectionStatus, version: int, *, is_frozen: bool) -> StoreLag | None:
-    """Return a store's entry in `behind`, or None if it is up to date for this version."""
+    """Return a store's entry, or None if it is up to date for this version and skips no event."""
     built = status.built
     if built is None and status.owner and version == 0 and status.superseded_by is None:
         built = 0  # no other version has run
     is_incomplete = status.missed is not None or status.loss in REBUILDABLE
     outdated = is_incomplete or (built is not None and built < version)
     is_unknown, lag = bool(status.owner) and built is None, 0 if is_frozen else status.lag
-    if outdated or is_unknown or lag or status.error or status.loss or status.skipped:
-        return StoreLag(
-            status.store,
-            status.name,
-            lag,
-            built,
-            outdated,
-            status.error,
-            status.loss,
-            status.skipped,
-        )
-    return None
+    entry = StoreLag(
+        status.store, status.name, lag, built, outdated, status.error, status.loss, status.skipped
+    )
+    return entry if is_unknown or status.skipped or _is_behind(entry) else None
+
+
+def _is_behind(entry: StoreLag) -> bool:
+    """Skipped events do not count, because deploy scripts wait for an empty list."""
+    return bool(entry.outdated or entry.lag or entry.error or entry.loss)
 
 
 def needs_rebuild(entry: StoreLag) -> bool:
