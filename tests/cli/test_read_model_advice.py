@@ -31,7 +31,7 @@ def test_a_redaction_and_a_scavenge_name_the_rebuild(shell: Shell) -> None:
 
 
 def test_only_a_restore_under_a_used_id_names_the_rebuild(shell: Shell, backup: str) -> None:
-    rebuild = "--rebuild NAME --outdated`"
+    rebuild = "--rebuild NAME --outdated --store acme`"
     assert rebuild not in shell("store", "restore", backup, "--as", "new").out
     assert rebuild not in shell("store", "restore", backup, "--as", "default").out
     assert rebuild in shell("store", "restore", backup, "--replace").out
@@ -41,7 +41,7 @@ def test_only_a_restore_under_a_used_id_names_the_rebuild(shell: Shell, backup: 
 
 @pytest.mark.usefixtures("backup")
 def test_only_a_purge_names_the_command_that_deletes_the_rows(shell: Shell) -> None:
-    forget = "--forget NAME`"
+    forget = "--forget NAME --store acme`"
     assert forget not in shell("store", "remove", "acme").out
     assert forget not in shell("store", "erase", "acme", "--keep-backups").out
     shell("store", "create", "acme")

@@ -162,7 +162,7 @@ def test_a_scavenged_store_stops_until_its_totals_are_kept(workers: Workers, nam
 @pytest.mark.parametrize("atomic", [True, False])
 def test_a_rebuild_by_hand_lets_totals_fall_only_if_asked(workers: Workers, atomic: bool) -> None:
     scavenge_old_rows(kit := workers.kit)
-    with pytest.raises(RebuildRefused, match="--rebuild totals --accept-loss"):
+    with pytest.raises(RebuildRefused, match=r"--rebuild totals --store \S+ --accept-loss"):
         kit.rebuild(automatic(kit), atomic=atomic)
     assert kit.totals() == OLD
     kit.rebuild(automatic(kit), atomic=atomic, accept_loss=True)

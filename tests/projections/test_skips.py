@@ -130,7 +130,7 @@ def test_a_store_without_a_failed_event_is_refused(lite: Kit) -> None:
     assert not lite.file.exists()
     lite.append("a", BAD, BAD)
     fail_and_skip(lite, totals)
-    with pytest.raises(pyesdb.ConflictError, match="has no failed event"):
+    with pytest.raises(pyesdb.ConflictError, match="already skips event 1"):
         skip(lite, totals)  # a repeated command must not skip the next event unseen
     assert fail_and_skip(lite, totals).position == 2
     assert lite.catch_up(totals).skipped == (1, 2)
@@ -257,7 +257,7 @@ def test_an_event_that_fails_only_in_an_operators_rebuild(kit: Kit) -> None:
     edited.trial.code = "v2-edited"
     assert kit.catch_up(edited).error is None  # although the rows still have the event
     assert (kit.rebuild(strict).skipped, kit.totals()) == ((2,), {"a": (7, 3)})
-    with pytest.raises(pyesdb.ConflictError, match="has no failed event"):
+    with pytest.raises(pyesdb.ConflictError, match="already skips event 2"):
         skip(kit, strict)
 
 
@@ -279,7 +279,8 @@ def test_the_failure_of_an_earlier_rebuild_is_not_skipped(lite: Kit, since: str)
         totals.trial.code = "v2-corrected"
     else:
         totals = declare_totals(lite, version=1)
-    with pytest.raises(pyesdb.ConflictError, match="has no failed event"):
+    problem = "already skips event 2" if since == "another skip" else "has no failed event"
+    with pytest.raises(pyesdb.ConflictError, match=problem):
         skip(lite, totals)
 
 

@@ -585,7 +585,7 @@ def test_a_new_tenant_gets_the_id_only_after_an_erasure(rig: Harness, way: str) 
     rig.db.create_store("model")
     worker = start(rig, "t-a")
     rig.db.remove_store("t-a")
-    with pytest.raises(pyesdb.ConflictError, match=r"store recover.*store erase"):
+    with pytest.raises(pyesdb.ConflictError, match=r"\(customers\).*store recover.*store erase"):
         create()
     work(worker)
     assert list_customers(rig, "t-a") == ["ada"]

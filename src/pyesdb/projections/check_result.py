@@ -68,6 +68,8 @@ class CheckResult:
     """Whether scavenged or redacted events may explain a difference."""
     unstable: tuple[str, ...] = ()
     """The columns that two replays have given different values, as "table.column"."""
+    skipped: tuple[int, ...] = ()
+    """The positions of the events that an operator has skipped. The replay leaves them out."""
 
     @property
     def ok(self) -> bool:
@@ -80,6 +82,8 @@ class CheckResult:
     def describe(self) -> str:
         """Return a summary and the examples, for a terminal."""
         effort = f"({plural(self.events, 'event')} replayed, nothing was changed)"
+        if self.skipped:
+            effort += f". The rows and the replay lack {plural(len(self.skipped), 'skipped event')}"
         if self.ok:
             verb = "matches" if self.rows == 1 else "match"
             rows = plural(self.rows, "row")

@@ -63,7 +63,8 @@ def handler_error(
     return HandlerFailed(
         f"Projection {projection!r} failed at {event_label} of store {event.store!r}: {cause}"
         f"{f' ({hint})' if hint else ''}; its transaction was rolled back and the checkpoint is "
-        "unchanged: correct the handler, or skip the event with --skip (skip()).",
+        f"unchanged: correct the handler, or skip the event with --skip {projection} --store "
+        f"{event.store} (skip()).",
         projection=projection,
         store=event.store,
         event=event,

@@ -35,7 +35,8 @@ class ProjectionStatus:
     """The positions of the events that an operator has skipped; see `Projection.skip`."""
     is_unchecked: bool = False
     """Whether changed handlers have continued the rows without a check that confirmed them, or
-    despite a difference. This ends with a rebuild, or a confirmed change."""
+    despite a difference. This ends with a rebuild, a confirmed change, or a rollback before these
+    handlers have had an event."""
 
     @property
     def lag(self) -> int:

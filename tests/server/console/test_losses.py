@@ -170,7 +170,7 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
     worker, name = shop.cause(kind), "receipts" if kind == "skipped" else "counts"
     is_rebuilt = kind in REBUILDABLE - {"code", "erased"}
     remedy = f"--rebuild {name} --outdated" if is_rebuilt else f"--accept-loss {name}"
-    options = remedy if kind in REBUILDABLE else f"{remedy} --store t-1"
+    options = f"{remedy} --store t-1"
     command = f"pyesdb work MODULE:NAME {'--status' if kind in ('outdated', 'erased') else options}"
     monkeypatch.setattr(sys, "path", [*sys.path])  # the command extends it
     monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(worker=worker))
@@ -226,7 +226,8 @@ def test_a_skipped_event_shows_everywhere_until_a_rebuild_handles_it(
         shop.until(lambda: worker.status().failures)
         worker.skip("counts", store_id="t-1")
         shop.until(lambda: [row["skipped"] for row in shop.get("projections")] == [1])
-        assert shop.get("projections")[0]["state"] == "current"
+        # a report may have the record before the turn that passes the event has ended
+        shop.until(lambda: equals(shop.get("projections")[0]["state"], "current"))
         assert list_metrics() == [
             'pyesdb_skipped_events{projection="counts"} 1.0',
             'pyesdb_worker_skipped_events{name="counts"} 1.0',

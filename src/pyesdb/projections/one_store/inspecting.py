@@ -136,7 +136,7 @@ class StatusCall:
             superseded_by=superseded_by,
             loss="code" if code_stop else losses.kind,
             skipped=list_positions(losses.skipped),
-            is_unchecked=losses.trial.is_unchecked,
+            is_unchecked=losses.trial.is_unchecked and not code_stop,
         )
 
     async def _inspect(self) -> tuple[CheckpointRow | None, list[str], str | None]:
@@ -278,7 +278,7 @@ class WaitCall:
     ) -> pyesdb.DeadlineExceeded:
         advice = (
             "After a restore with `replace` or a purge, a worker does that by itself, so check "
-            "that one runs. Otherwise rebuild() the projection."
+            "that one runs. Otherwise rebuild() this store."
         )
         if row.failure is not None:
             advice += f" Its last attempt has failed with {row.failure.error}"

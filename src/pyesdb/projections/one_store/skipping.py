@@ -8,6 +8,7 @@ import pyesdb
 from pyesdb.projections.checkpoints.checkpoint import CheckpointRow
 from pyesdb.projections.checkpoints.skips import SKIPS_MAX, Skip, merge_skips
 from pyesdb.projections.one_store.calls import StoreCall
+from pyesdb.projections.read_models.marker import Marker
 from pyesdb.projections.status import SkippedEvent
 from pyesdb.runtime.telemetry.spans import bookkeeping
 lazy from pyesdb.api.connected_workers import find_workers
@@ -48,10 +49,17 @@ def _find_failed_event(call: StoreCall, row: CheckpointRow | None) -> tuple[Chec
     label = f"Projection {call.name!r} of store {call.store_id!r}"
     failure = row.failure if row else None
     skip = failure.event if failure else None
+    if row and row.losses.refusal and (not failure or failure.error == row.losses.refusal):
+        skip = row.losses.refused_event
     if row and row.losses.failed_in_rebuild and not failure:
         event, version, code = row.losses.failed_in_rebuild
         if version == call.declared.version and code == call.declared.trial.code:
             skip = event
+    if row and row.losses.skipped and not (failure or skip):
+        raise pyesdb.ConflictError(
+            f"{label} already skips event {row.losses.skipped[-1].position}, and no other event "
+            "has failed. Nothing was changed."
+        )
     if row is None or skip is None:
         advice = f"Its last failure: {failure.error}" if failure else "Check its status."
         raise pyesdb.ConflictError(f"{label} has no failed event. Nothing was skipped. {advice}")
@@ -74,8 +82,12 @@ async def _record(call: StoreCall) -> SkippedEvent:
     losses = replace(row.losses, skipped=skipped, failed_in_rebuild=None)
     if skip.position <= row.position:  # the rows have its effect, which a trial would miss
         losses = replace(losses, is_accepted=True)
-    await call.checkpoint.record_losses(losses)
     error = None
+    if losses.refusal and skip == losses.refused_event:
+        error = losses.refusal
+        losses = replace(losses, refusal="", refused_event=None)  # the rebuild is due again
+        await Marker(call.opened.model).notify_workers([call.name])
+    await call.checkpoint.record_losses(losses)
     if row.failure:
         error = row.failure.error
         await call.checkpoint.record_failure(None)

@@ -159,7 +159,7 @@ def carry_over(
     if row.is_lost or row == facts.lost_row:
         error = pyesdb.HistoryChanged(
             f"{describe_checkpoint(declared, row.release.store)} is at {row.position}, but the "
-            "store has lost events that were projected, so rebuild() the projection."
+            "store has lost events that were projected, so rebuild() this store."
         )
         return Stopped("lost", error)
     losses = add_erasures(declared, row, facts.erasures)
@@ -269,11 +269,12 @@ def find_changed_code(declared: BaseProjection, row: CheckpointRow) -> HandlersC
     name = declared.name
     if not declared.trial.has_stop(trial):
         return None
+    options = f"{name} --store {row.release.store}"
     return HandlersChanged(
         f"Projection {name!r} has stopped in store {row.release.store!r}. Its code has changed, "
         f"and a replay gives other rows in {trial.difference}. Either the rows were edited or "
         "pruned, or the handlers now compute other values. To keep the rows and continue, use "
-        f"--accept-loss {name} (accept_loss()). To see all differences, use --check {name} "
+        f"--accept-loss {options} (accept_loss()). To see all differences, use --check {options} "
         "(check()). To replace the rows and any edits, raise its `version`.",
         projection=name,
         store=row.release.store,
@@ -292,11 +293,11 @@ def _to_history_error(
     if shared is None:
         return pyesdb.HistoryChanged(
             f"{label} belongs to another history of the store (it was restored, copied or created "
-            "again): rebuild() the projection."
+            "again): rebuild() this store."
         )
     return pyesdb.HistoryChanged(
         f"{label} covers events up to position {row.handled.position}, but the store was restored "
-        f"with the events up to {shared}: rebuild() the projection."
+        f"with the events up to {shared}: rebuild() this store."
     )
 
 
