@@ -263,7 +263,8 @@ def start(setups: Mapping[str, Setup]) -> Generator[dict[str, Side]]:
         os.chmod(root, 0o755)  # as root, PostgreSQL runs under its own account
         sides = {name: Side(stack, Path(root, name), setup) for name, setup in setups.items()}
         try:
-            on_each(sides, Side.run_first_pass)
+            for side in sides.values():  # together, their calls would time out on a small machine
+                side.run_first_pass()
             yield sides
             on_each(sides, Side.audit)
         except Exception:
