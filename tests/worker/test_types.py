@@ -15,7 +15,7 @@ import pytest
 
 import pyesdb
 from pyesdb import EventTypes, NewEvent, select
-from pyesdb.worker import TypedEvent, Worker
+from pyesdb.worker import Defer, TypedEvent, Worker
 from tests.support.programs import library
 from tests.support.worker import school
 from tests.support.worker.harness import Harness
@@ -49,7 +49,7 @@ def test_a_class_selects_all_of_its_names(local: Harness) -> None:
 
 
 @pytest.mark.parametrize("batch", [None, 10])
-@pytest.mark.parametrize("until", [timedelta(days=1), datetime(2200, 1, 1, tzinfo=UTC)])
+@pytest.mark.parametrize("until", [timedelta(days=1), Defer(datetime(2200, 1, 1, tzinfo=UTC))])
 def test_a_returned_time_defers_the_event(local: Harness, until: Any, batch: int | None) -> None:
     store, worker = local.db.create_store("t-1"), local.worker()
     worker.consumer("notes", select.everything, batch=batch)(lambda *_: until)

@@ -195,7 +195,8 @@ class WaitCall:
         timeout_s = _check_wait_arguments(position, timeout)
         if position is None:
             return
-        deadline, backoff = time.monotonic() + timeout_s, Backoff(*POLL_S)
+        deadline = time.monotonic() + timeout_s
+        backoff = Backoff(*POLL_S)
         self._history = await self._origin.history()
         self._erasures = await self._origin.read_erasures()
         while True:
