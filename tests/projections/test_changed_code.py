@@ -336,7 +336,15 @@ def test_two_differing_stores_stop_the_stores_that_cannot_be_checked(
     shops.deploy(in_euros)
     shops.sell()
     CALLS.stores.clear()
-    shops.deploy_until_stopped(in_cents, shops.ids)
+    large = "t-0", "t-3"
+    for store_id in large:  # one of them would be checked if the small stores came late
+        local.db.freeze_store(store_id)
+    worker = shops.release(in_cents)
+    with local.running(worker):
+        local.until(lambda: equals(list_losses(worker), {"t-1": "code", "t-2": "code"}))
+        for store_id in large:
+            local.db.thaw_store(store_id)
+        local.until(lambda: equals(list_losses(worker), dict.fromkeys(shops.ids, "code")))
     assert sorted(CALLS.stores) == ["t-1", "t-1", "t-2", "t-2"]  # a difference needs two replays
     assert shops.totals() == [4, 1, 1, 4]
 
