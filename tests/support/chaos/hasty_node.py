@@ -7,13 +7,17 @@
 `shorten`: it removes entries from all logs as soon as every node has applied them.
 `scrub`: it reads the log of a store again and again, so it cannot miss a damaged replica by chance.
 `observe`: it records elections, confirmations and the stream of each store for elections.py.
+It also records the slow calls, for whoever must explain a pause.
 """
 
 import os
 import sys
+import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from weakref import WeakSet
 
 from pyesdb.cli.app import main
 from pyesdb.cluster.logs.shared_stream import SharedStream
@@ -23,6 +27,7 @@ from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 from pyesdb.engine.node import node
 from pyesdb.engine.node.cluster.log_records import LogRecords
 from pyesdb.engine.node.cluster.periods import StorePeriodSource
+from pyesdb.server.calls.caller import Caller
 
 
 def scrub_only(store: str) -> None:
@@ -65,6 +70,41 @@ def observe(folder: Path) -> None:
     LogRecords.refresh, StorePeriodSource.open = refresh_and_record, record_and_wake
     for link in StreamLog, SharedStream:
         record_confirmations(link, folder / "confirmations.log")
+    record_slow_calls(folder / "slow_calls.log")
+
+
+def record_slow_calls(file: Path) -> None:
+    """Write down each second what the tenants' slow calls wait for, to explain a pause."""
+    callers: WeakSet[Caller] = WeakSet()
+    create = Caller.__init__
+    name = sys.argv[sys.argv.index("--node") + 1]
+
+    def create_and_record(self: Caller, *arguments: Any, **options: Any) -> None:
+        create(self, *arguments, **options)
+        callers.add(self)
+
+    def describe(call: Any) -> str:
+        store_id = call.message.store
+        runtime = call.client.shared.database.node.running(store_id)
+        replica = runtime and (runtime.follower.state.phase, runtime.follower.log.status.state.name)
+        target = getattr(call.pending, "node", None)
+        return (
+            f"{time.monotonic():.1f} {name} {store_id} {call.message.kind} "
+            f"{time.perf_counter() - call.started_at:.1f} s: {type(call.pending).__name__} "
+            f"{target and target.hosts}, replica {replica}\n"
+        )
+
+    def watch() -> None:
+        while True:
+            time.sleep(1)
+            with suppress(RuntimeError), file.open("a", encoding="utf-8") as log:  # a set changed
+                for call in [call for caller in callers for call in caller.client.calls]:
+                    is_slow = time.perf_counter() > call.started_at + 1
+                    if is_slow and call.message.store.startswith("tenant-"):
+                        log.write(describe(call))
+
+    Caller.__init__ = create_and_record
+    threading.Thread(target=watch, daemon=True).start()
 
 
 def record_confirmations(link: type[Any], file: Path) -> None:
