@@ -55,7 +55,7 @@ BREAKS: list[Break] = [
     Break(
         "examples/booking",
         "test_a_hall_that_is_deleted_and_created_again",
-        "call each projection's `forget`, and then `erase_from_trash(ID, keep_backups=True)`",
+        "call `erase_from_trash(ID, keep_backups=True)`",
         [("examples/booking/web.py", FORGET_HALL, FORGET_HALL + ERASE_HALL)],
     ),
 ]
