@@ -109,7 +109,7 @@ def test_a_cluster_takes_a_directory_over_only_with_its_backup_or_after_that_is_
     def join(*_: object, **__: object) -> None:
         raise pyesdb.Unavailable("The node has begun to join.")
 
-    monkeypatch.setattr("pyesdb.cluster.join.join", join)
+    monkeypatch.setattr("pyesdb.cli.commands.serve.join", join)
     Path("secret").write_text("0123456789abcdefghij")
     node = ["serve", "--data=data", "--cluster=shop", "--node=a", "--nodes=a=127.0.0.1"]
     node += ["--cluster-secret-file=secret", "--insecure", "--take-over"]
