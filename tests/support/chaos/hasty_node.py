@@ -7,7 +7,7 @@
 `shorten`: it removes entries from all logs as soon as every node has applied them.
 `scrub`: it reads the log of a store again and again, so it cannot miss a damaged replica by chance.
 `observe`: it records elections, confirmations and the stream of each store for elections.py.
-It also records the slow calls, for whoever must explain a pause.
+It also logs slow calls to slow_calls.log, which helps to diagnose a pause.
 """
 
 import os
