@@ -86,8 +86,9 @@ def test_the_command_skips_only_failed_events_of_the_named_stores(
     append_numbers(local.db, "t-a", "t-b", "t-c", "other")
     local.db.create_store("t-empty")
     worker = new_worker(local)
-    with pytest.raises(HandlerFailed):
-        result_of(worker.run_until_idle())
+    for store_id in "t-a", "t-b", "t-c":  # `run_until_idle` would end at the first failure
+        with pytest.raises(HandlerFailed):
+            declare_numbers(Projection).catch_up(local.db.store(store_id), local.into("all"))
     for options, problem in [
         (["numbers"], "--skip needs --store"),
         (["numbers", "--store", "t-a", "--status"], "cannot be combined"),
