@@ -27,7 +27,7 @@ from pyesdb.engine.store.writing import journal
 from pyesdb.operations.backup_catalog import identity_of
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.clock import Clock
-from tests.support.purging import begin_purge
+from tests.support.purging import begin_erasure, begin_purge
 from tests.support.shipping import (
     after_each_call,
     bucket_content,
@@ -301,7 +301,7 @@ class World:
         kept = set(texts_in(self.db.store(store_id)))
         for trashed in self.db.trash():  # a set-back has left the texts there
             if trashed.store_id == store_id:
-                self.db.erase_from_trash(store_id, incarnation=trashed.incarnation)
+                begin_erasure(self.db, store_id, trashed.incarnation)
         self.confirm_erasure(store_id, kept, is_confirmed=is_confirmed)
 
     def confirm_erasure(self, store_id: str, kept: set[str], *, is_confirmed: bool) -> None:

@@ -25,6 +25,11 @@ def begin_purge(db: pyesdb.Database, store_id: str, *, missing_ok: bool = False)
     backend_of(db).administer(a.PurgeStore(store_id, missing_ok, purge=True, with_copies=False))
 
 
+def begin_erasure(db: pyesdb.Database, store_id: str, incarnation: int | None = None) -> None:
+    """Record an erasure from the trash, and erase the answering node's files."""
+    backend_of(db).administer(a.EraseFromTrash(store_id, incarnation))
+
+
 def erase_person(store: Any, person: str, **options: Any) -> None:
     """Erase a person, also on a simulated log. Only real nodes erase their logs."""
     try:

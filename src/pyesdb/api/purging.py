@@ -1,29 +1,42 @@
-"""Waits until the nodes and the bucket have confirmed a purge, for all interfaces.
+"""Waits until the nodes and the bucket have confirmed the erasure of a store, for all interfaces.
 
-The waits are separate requests, so that a repeated or resent purge waits again.
+The waits are separate requests, so that a repeated or resent erasure waits again.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
 
 from pyesdb.api.backend import AsyncDatabaseBackend, DatabaseBackend
 from pyesdb.model.calls import administration as a
-from pyesdb.model.errors import AccessDenied, ErasureUnconfirmed, Unavailable
+from pyesdb.model.errors import AccessDenied, ErasureUnconfirmed, StoreNotFound, Unavailable
 from pyesdb.runtime.concurrency.blocking import result_of
 
 Backend = DatabaseBackend | AsyncDatabaseBackend
 
 
-async def confirm_purge(backend: Backend, request: a.PurgeStore) -> None:
-    """Wait until a purged store and its purged copies are gone. Raises ErasureUnconfirmed."""
+async def purge(backend: Backend, request: a.PurgeStore, send: Callable[[], object]) -> None:
+    """Purge a store, and wait until it and its purged copies are gone."""
+    await result_of(send())
     store_ids = [request.store_id]
     if request.with_copies:
         targets = await result_of(backend.administer(a.PlanPurge(request.store_id)))
         store_ids += [target.store_id for target in targets if target.store_id]
     for store_id in dict.fromkeys(store_ids):
-        await _confirm(backend, store_id)
+        await _confirm(backend, store_id, "is removed permanently", "purge")
 
 
-async def _confirm(backend: Backend, store_id: str) -> None:
+async def erase_from_trash(backend: Backend, store_id: str, send: Callable[[], object]) -> None:
+    """Erase removed stores, and wait until they are gone."""
+    try:
+        await result_of(send())
+    except StoreNotFound:  # this may be the repetition of an unconfirmed erasure
+        await _confirm(backend, store_id, "is not in the trash", "erasure")
+        raise
+    await _confirm(backend, store_id, "has left the trash", "erasure")
+
+
+async def _confirm(backend: Backend, store_id: str, state: str, call: str) -> None:
+    """Raise ErasureUnconfirmed if a node or a bucket may still have erased stores of an id."""
     kept_by_cluster = not await _is_confirmed(backend, a.FinishErasure(store_id))
     kept_by_backup = not await _is_confirmed(backend, a.FinishBackupErasure(store_id))
     reasons: list[str] = []
@@ -33,11 +46,12 @@ async def _confirm(backend: Backend, store_id: str) -> None:
             "cluster, all members must run, and no other node."
         )
     if kept_by_backup:
-        reasons += await _explain_bucket(backend, store_id)
+        reasons.append("A bucket may still have the data.")
+        reasons += await explain_bucket(backend, store_id)
     if reasons:
         raise ErasureUnconfirmed(
-            f"Store {store_id!r} is removed permanently, but may not be erased everywhere. "
-            f"{' '.join(reasons)} Repeat the purge to finish it.",
+            f"Store {store_id!r} {state}, but may not be erased everywhere. "
+            f"{' '.join(reasons)} Repeat the {call} to finish it.",
             kept_by_cluster=kept_by_cluster,
             kept_by_backup=kept_by_backup,
         )
@@ -49,9 +63,10 @@ async def _is_confirmed(backend: Backend, request: a.Request[bool]) -> bool:
     return False
 
 
-async def _explain_bucket(backend: Backend, store_id: str) -> list[str]:
+async def explain_bucket(backend: Backend, store_id: str) -> list[str]:
+    """Say why a bucket has not confirmed an erasure, and what to do."""
     try:
         obstacles = await result_of(backend.administer(a.ExplainBackupErasure(store_id)))
     except AccessDenied, Unavailable:
-        obstacles = ["An administrator's purge shows why."]
-    return ["A bucket may still have the data.", *obstacles]
+        return ["An administrator can see why with the same call."]
+    return obstacles or ["The shipper has not erased it yet. See `pyesdb backup status`."]

@@ -27,6 +27,7 @@ from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.serving import Cluster, stop_together, wait_until_healthy
 from tests.support.contract.deleting import is_deletion_a_conflict
 from tests.support.contract.erasing import found
+from tests.support.purging import begin_erasure
 from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
@@ -205,7 +206,7 @@ def test_a_store_of_an_old_version_is_erased_from_the_trash(old: Nodes) -> None:
     old.open()
     pattern = "?/trash/*/store.db"
     until(lambda: equals(len(list(old.base.glob(pattern))), 3))
-    old.databases[0].erase_from_trash("trashed")
+    begin_erasure(old.databases[0], "trashed")
     until(lambda: equals(list(old.base.glob(pattern)), []))
 
 

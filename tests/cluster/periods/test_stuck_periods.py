@@ -33,6 +33,7 @@ from tests.support.cluster.encrypted import (
 )
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.tenants import Tenants
+from tests.support.purging import begin_erasure
 from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
@@ -209,7 +210,7 @@ def test_a_removed_store_with_damaged_replicas_releases_its_stream(
     tenants.retire()
     wait_for_deletion(tenants)
     assert len(saved_files(nodes.base)) == 3
-    nodes.databases[0].erase_from_trash("shop")
+    begin_erasure(nodes.databases[0], "shop")
     until(lambda: equals(saved_files(nodes.base), []))
 
 
@@ -227,7 +228,7 @@ def test_a_trashed_store_is_reported_while_it_holds_a_stream(
     assert f"shop in the trash prevents the deletion of shared stream {tenants.key}" in warning
     assert warning.endswith(Remedy.RELEASE_FROM_TRASH.format(store="shop", incarnation=incarnation))
     assert saved_files(nodes.base) == []
-    nodes.databases[0].erase_from_trash("shop", incarnation=incarnation)
+    begin_erasure(nodes.databases[0], "shop", incarnation)
     wait_for_deletion(tenants)
     tenants.append(1, "bank")
 

@@ -29,7 +29,7 @@ from tests.support.cluster.encrypted import (
 )
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import Served
-from tests.support.purging import begin_purge
+from tests.support.purging import begin_erasure, begin_purge
 from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.encryption, pytest.mark.slow]
@@ -84,7 +84,7 @@ def test_the_status_reports_a_missing_key_of_a_store_in_the_trash(keyed: Nodes) 
         return status.of(keyed).describe_replicas("*").nodes[2].problem
 
     until(lambda: Remedy.GIVE_TRASH_KEY.format(node="c", store="shop") in problem())
-    keyed.databases[0].erase_from_trash("shop")
+    begin_erasure(keyed.databases[0], "shop")
     until(lambda: not problem())
 
 

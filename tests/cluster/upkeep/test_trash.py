@@ -14,6 +14,7 @@ from pyesdb.cluster.upkeep.trash import TrashScrubber, find_missing_replicas
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.backups.backup import find_in_trash, write_trash_backup
 from pyesdb.model.results import CopyState
+from tests.support.purging import begin_erasure
 from tests.support.replicated.nodes import replicate
 
 
@@ -46,7 +47,7 @@ def test_a_store_that_is_erased_while_its_replica_is_copied_does_not_reappear(
         def fetch(_id: str, _incarnation: int, _least: int, path: Path) -> None:
             shutil.copy(tmp_path / "backup", path)
             if is_erased:
-                db.erase_from_trash("shop")
+                begin_erasure(db, "shop")
 
         peers: Any = SimpleNamespace(fetch_removed=fetch)
         TrashScrubber(node, Placement("a", "a", 1), peers).check()

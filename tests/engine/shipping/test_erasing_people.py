@@ -52,6 +52,20 @@ def test_without_a_shipper_the_call_ships_and_leaves_no_gap(tmp_path: Path) -> N
     check_erased(tmp_path, url)
 
 
+@pytest.mark.parametrize("has_bucket", [False, True])
+def test_the_result_says_that_an_earlier_folder_never_ages_out(
+    tmp_path: Path, has_bucket: bool
+) -> None:
+    fill(tmp_path)
+    with pyesdb.open(tmp_path / "data") as db:
+        operations.stop_shipping(db)
+        if has_bucket:
+            operations.ship(db, (tmp_path / "new").as_uri())
+        *current, earlier = db.store("x").erase_person(**ADA).copies
+    assert "never ages out" in earlier
+    assert len(current) == has_bucket
+
+
 def test_a_copied_directory_neither_ships_nor_erases(tmp_path: Path) -> None:
     fill(tmp_path)
     before = files_in(tmp_path / "bucket")

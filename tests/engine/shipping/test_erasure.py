@@ -69,7 +69,8 @@ def test_a_purge_needs_no_store_on_the_disk(site: Site) -> None:
 def test_the_advice_for_an_expired_store_names_its_cost_for_a_live_one(site: Site) -> None:
     replace_and_expire(site, is_restored=False)
     site.db.remove_store("acme")
-    site.db.erase_from_trash("acme")
+    with pytest.raises(pyesdb.ErasureUnconfirmed, match="run `pyesdb backup erase acme`"):
+        site.db.erase_from_trash("acme")
     site.db.create_store("acme")
     [reason] = operations.explain_backup_erasure(site.db, "acme")
     assert "also erases the past of the live store" in reason
@@ -82,6 +83,33 @@ def test_erasing_a_discarded_restore_advises_no_erasure_of_the_live_stores_past(
     operations.restore_store(site.db, "acme")
     site.db.erase_from_trash("acme")
     assert operations.finish_backup_erasure(site.db, "acme")
+
+
+@pytest.mark.parametrize("has_incarnation", [False, True])
+def test_an_erasure_from_the_trash_returns_only_when_the_bucket_has_confirmed_it(
+    site: Site, has_incarnation: bool
+) -> None:
+    for store_id in "acme", "other":
+        site.write(store_id, f"needle of {store_id}")
+        site.db.remove_store(store_id)
+    site.shipper.ship()
+    site.restart_shipper()
+    site.shipper.close()
+    site.db.erase_from_trash("other")
+    assert b"needle of other" not in bucket_content(site.bucket)
+
+    incarnation = site.db.trash()[0].incarnation if has_incarnation else None
+    away = site.bucket.rename(site.bucket.with_name("away"))
+    site.bucket.touch()
+    for state in "has left the trash", "is not in the trash":
+        with pytest.raises(pyesdb.ErasureUnconfirmed, match=state):
+            site.db.erase_from_trash("acme", incarnation=incarnation)
+    site.bucket.unlink()
+    away.rename(site.bucket)
+    assert b"needle" in bucket_content(site.bucket)
+    with pytest.raises(pyesdb.StoreNotFound):
+        site.db.erase_from_trash("acme", incarnation=incarnation)
+    assert b"needle" not in bucket_content(site.bucket)
 
 
 def test_a_scavenge_erases_the_journal_and_erase_backups_erases_the_bucket(site: Site) -> None:
@@ -161,7 +189,7 @@ def test_emptying_the_trash_says_what_happens_to_the_backups(site: Site) -> None
     answer = shell("store", "erase", "kept", "--missing-ok", "--json", code=1)
     assert answer.documents[0]["kept_by_backup"]
     answer = shell("store", "erase", "kept", "--missing-ok", code=1)
-    assert answer.out.startswith("kept is not in the trash. A bucket may still have the data.")
+    assert answer.out.startswith("kept is not in the trash, but its erasure is not confirmed")
     assert "run `pyesdb backup erase kept`" in answer.err
     assert "kept_by_backup" not in shell("store", "remove", "kept", "--purge", "--json").out
     with pytest.raises(pyesdb.StoreNotFound):

@@ -173,14 +173,22 @@ def test_a_tenant_sees_its_backup_window_but_not_the_bucket(site: Site, port: in
 
 
 def test_erasing_from_the_trash_reports_an_unreachable_bucket(
-    site: Site, operator: Browser
+    site: Site, operator: Browser, port: int
 ) -> None:
     site.db.remove_store("acme")
     site.bucket.rename(site.bucket.with_name("moved"))
     site.bucket.touch()
     page = operator.act("/trash/erase?id=acme", typed_name="acme")
-    assert "may still have the data" in page.one("#sheet-title").text
-    assert "cannot be checked" in page.one(".sheet").one(".banner").text
+    assert "is not finished" in page.one("#sheet-title").text
+    assert "cannot be checked" in page.one(".sheet").text
+    token = operations.add_token(site.db, "script", stores=["acme"], may=["manage"])
+    answer = httpx.delete(
+        f"http://127.0.0.1:{port}/api/v1/trash/acme",
+        headers={"Authorization": f"Bearer {token}"},
+        trust_env=False,
+        timeout=60,
+    )
+    assert (answer.status_code, answer.json()["code"]) == (504, "erasure_unconfirmed")
 
 
 @pytest.mark.parametrize("keeps", [False, True])
@@ -273,7 +281,7 @@ def test_an_erasure_names_the_previous_bucket(site: Site, operator: Browser) -> 
     operations.ship(site.db, site.url)
     site.db.remove_store("acme")
     page = operator.act("/trash/erase?id=acme", typed_name="acme")
-    assert f"backup erase acme --from {former}" in page.one(".sheet").one(".banner").text
+    assert f"backup erase acme --from {former}" in page.one(".sheet").text
 
 
 def test_pages_warn_that_the_backup_window_will_shrink(site: Site, operator: Browser) -> None:

@@ -2,6 +2,7 @@
 
 from pyesdb.api.aio.database import async_backend_of
 from pyesdb.api.erasing import count_erasures
+from pyesdb.api.purging import explain_bucket
 from pyesdb.model.calls import administration as a
 from pyesdb.model.continuous_backup import (
     SET_BACK_EFFECTS,
@@ -70,20 +71,6 @@ def read_undo(form: Form) -> Undo:
 async def backup_status(visit: Visit) -> BackupStatus | None:
     """Return the state of shipping, or None if the user may not see that state."""
     return await visit.handle.administer(a.DescribeBackup()) if visit.may("admin") else None
-
-
-async def finish_erasure(
-    visit: Visit, store_id: str, back: str, *, erased: str, pending: str
-) -> ActionResult:
-    """Wait briefly for the bucket. Show `erased` once the data is gone, or else `pending`."""
-    if await attempt(visit.handle.administer(a.FinishBackupErasure(store_id))) is True:
-        return ActionResult(erased, back)
-    obstacles = await attempt(visit.handle.administer(a.ExplainBackupErasure(store_id)))
-    if isinstance(obstacles, list) and obstacles:
-        return ActionResult(
-            f"{pending} A bucket may still have the data.", back, warnings=obstacles
-        )
-    return ActionResult(f"{pending} The bucket has not confirmed the erasure yet.", back)
 
 
 async def _list_backup_windows(visit: Visit) -> list[BackupWindow] | None:
@@ -188,9 +175,11 @@ async def erase_backups(visit: Visit) -> ActionForm:
 
     async def submit(_: Form) -> ActionResult:
         await visit.handle.administer(a.EraseBackups(store_id))
-        erased = f"The bucket has no earlier data of {store_id}."
-        pending = "The erasure is recorded."
-        return await finish_erasure(visit, store_id, back, erased=erased, pending=pending)
+        if await attempt(visit.handle.administer(a.FinishBackupErasure(store_id))) is True:
+            return ActionResult(f"The bucket has no earlier data of {store_id}.", back)
+        text = "The erasure is recorded. A bucket may still have the data."
+        reasons = await explain_bucket(async_backend_of(visit.db), store_id)
+        return ActionResult(text, back, warnings=reasons)
 
     return ActionForm(
         f"Erase the past of {store_id} from the bucket?",

@@ -5,7 +5,7 @@ from pyesdb.model.errors import ErasureUnconfirmed, StoreNotFound, StoreRemoved
 from pyesdb.model.results import StoreStats, TrashedStore
 from pyesdb.model.wording import abridge, plural
 from pyesdb.server.console import formats
-from pyesdb.server.console.pages.backups import UNDO_FIELDS, finish_erasure, read_undo
+from pyesdb.server.console.pages.backups import UNDO_FIELDS, read_undo
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
@@ -84,15 +84,19 @@ async def erase_store(visit: Visit) -> ActionForm:
     is_set_back = store.set_back_to is not None
 
     async def submit(form: Form) -> ActionResult:
-        keep = is_set_back or bool(form.text("keep_backups"))
-        await visit.db.erase_from_trash(
-            store.store_id, incarnation=store.incarnation, keep_backups=keep
-        )
-        note = " Each node deletes its files when it is running." if visit.options.nodes else ""
-        text = f"Erased the store {store.store_id}.{note}"
-        if keep:
-            return ActionResult(f"{text} Any backups in a bucket stay.", back)
-        return await finish_erasure(visit, store.store_id, back, erased=text, pending=text)
+        keep = bool(form.text("keep_backups"))
+        store_id = store.store_id
+        try:  # the library keeps the backups from before a set-back
+            await visit.db.erase_from_trash(
+                store_id, incarnation=store.incarnation, keep_backups=keep
+            )
+        except ErasureUnconfirmed as error:
+            text = f"The erasure of {store_id} is not finished."
+            command = f"store erase {store_id} --incarnation {store.incarnation} --missing-ok"
+            warnings = [formats.sentence(error), f"To repeat it, run `pyesdb {command}`."]
+            return ActionResult(text, back, warnings=warnings)
+        note = " Any backups in a bucket stay." if keep or is_set_back else ""
+        return ActionResult(f"Erased the store {store_id}.{note}", back)
 
     about = f"This deletes {formats.size(store.bytes)} of data permanently"
     fields: list[Field] = []

@@ -129,11 +129,19 @@ class ErasureQuery(Parameters):
     keep_backups: Annotated[bool, doc("Only free the disk, and keep the backups.")] = False
 
 
-@routes.add("DELETE", "/trash/{store}", right="manage", answer_headers=WARNINGS_HEADER)
+@routes.add(
+    "DELETE",
+    "/trash/{store}",
+    right="manage",
+    errors=[e.ErasureUnconfirmed],
+    answer_headers=WARNINGS_HEADER,
+)
 async def erase_from_trash(request: Request, query: ErasureQuery) -> None:
     """Permanently erase the removed stores that had this id, and their continuous backup.
 
     A live store with the same id is not affected, and keeps the backups from before a set-back.
+    The answer waits until all nodes and the bucket have confirmed the erasure. Otherwise repeat
+    the request until it answers 404.
     """
     kind = a.ExpireFromTrash if query.keep_backups else a.EraseFromTrash
     await request.administer(kind(request.store_id, query.incarnation))
