@@ -3,7 +3,9 @@
 import pickle
 from collections import deque
 from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
+from uuid import UUID
 
 import attrs
 import msgspec
@@ -267,3 +269,54 @@ def test_ignore_takes_a_list_of_names(ignore: Any) -> None:
 
 def test_a_key_that_no_mirror_can_have_is_compared_in_python() -> None:
     assert read(Plain, {"total": 1, 'a"b': 2}, ignore=['a"b']) == Plain(1)
+
+
+def with_optional(hint: Any, default: object) -> Any:
+    return make_dataclass("Ordered", [("total", int), ("added", hint, field(default=default))])
+
+
+@pytest.mark.parametrize(
+    ("removed", "hint", "default"),
+    [
+        ("0123", bool, False),
+        ("0123", int | None, None),
+        (5, bool, False),
+        (1.5, Annotated[str, msgspec.Meta(max_length=9)], ""),
+        (True, float, 0.0),
+        (True, UUID | None, None),
+    ],
+)
+def test_a_scalar_of_another_kind_is_not_a_renamed_field(
+    removed: object, hint: Any, default: object
+) -> None:
+    cls = with_optional(hint, default)
+    assert read(cls, {"total": 1, "removed": removed}) == cls(1)
+    model = pydantic.create_model("Ordered", total=(int, ...), added=(hint, default))
+    assert read(model, {"total": 1, "removed": removed}) == model(total=1)
+
+
+@pytest.mark.parametrize(
+    ("removed", "hint", "default"),
+    [
+        ("0123", str | None, None),
+        ("0123", int | str, 0),
+        ("0123", Any, None),
+        ("1.5", Decimal, Decimal(0)),
+        (1.5, Decimal, Decimal(0)),
+        (5, float, 0.0),
+        (False, bool, True),
+        (None, bool, False),
+        ([1], bool, False),
+        ("0123", tuple[str, ...], ()),
+    ],
+)
+def test_any_other_value_may_be_a_renamed_field(
+    removed: object, hint: Any, default: object
+) -> None:
+    with pytest.raises(pyesdb.InvalidEvent, match="ignores the field 'removed'"):
+        read(with_optional(hint, default), {"total": 1, "removed": removed})
+
+
+def test_an_unrelated_field_does_not_hide_a_renamed_one() -> None:
+    with pytest.raises(pyesdb.InvalidEvent, match="field 'discount', and uses the default"):
+        read(Plain, {"fax": "0123", **RENAMED})

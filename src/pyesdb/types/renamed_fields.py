@@ -1,6 +1,7 @@
 """Finds an event whose class ignores one of its fields, and uses a default for another.
 
-That is how a renamed field looks, or one that has moved into a nested class.
+That is how a renamed field looks, or one that has moved into a nested class. Scalars of
+different kinds, such as a text and a flag, are unrelated fields.
 """
 
 import json
@@ -8,11 +9,22 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, cast
 
 import msgspec
+from msgspec import inspect as mi
 
 from pyesdb.model.formats.encoding import JsonDict, is_array, is_object
 from pyesdb.model.formats.pydantic_models import is_model
 from pyesdb.types.ignored_fields import find_ignored_fields
 from pyesdb.types.mirrors import Layout, get_layout, is_root_model
+
+_ANY_KIND = "text", "number", "flag"
+_KINDS: Mapping[type, Collection[str]] = {
+    **dict.fromkeys((str, mi.StrType, mi.UUIDType, mi.DateType, mi.DateTimeType), ("text",)),
+    **dict.fromkeys((int, float, mi.IntType, mi.FloatType), ("number",)),
+    **dict.fromkeys((bool, mi.BoolType), ("flag",)),
+    mi.DecimalType: ("text", "number"),
+    mi.NoneType: (),
+}
+"""The kinds of stored values, and of the types of fields. Any other class may match all kinds."""
 
 
 class RenamedField(Exception):
@@ -25,8 +37,9 @@ def check_fields(
     """Compare an event's data with the object that `decode` has returned. Raises RenamedField."""
     comparison = _Comparison()
     comparison.add(json.loads(data), body)  # unlike msgspec, it accepts all that pydantic does
-    unknown_keys = comparison.unknown_keys.difference(ignore)
-    if not (unknown_keys and comparison.defaulted_names):
+    unknown_keys = {key for key, kind in comparison.unknown if kind in comparison.defaulted_kinds}
+    unknown_keys.difference_update(ignore)
+    if not unknown_keys:
         return
     ignored = sorted(unknown_keys & find_ignored_fields(data, decode))  # a validator may read them
     if ignored:
@@ -39,12 +52,23 @@ def check_fields(
         )
 
 
+def _find_kinds(info: object) -> Collection[str]:
+    """Return the kinds that a stored value or a field's type may have."""
+    if isinstance(info, mi.Metadata):
+        return _find_kinds(info.type)
+    if isinstance(info, mi.UnionType):
+        return {kind for member in info.types for kind in _find_kinds(member)}
+    return _KINDS.get(type(info), _ANY_KIND)
+
+
 class _Comparison:
     """Follows the decoded objects, because only they show which class of a union was chosen."""
 
     def __init__(self) -> None:
-        self.unknown_keys: set[str] = set()
+        self.unknown: set[tuple[str, str]] = set()
+        """The keys without a field, each with the kinds of its value."""
         self.defaulted_names: set[str] = set()
+        self.defaulted_kinds: set[str] = set()
 
     def add(self, stored: object, value: Any) -> None:
         if not (is_object(stored) or is_array(stored)):
@@ -77,5 +101,7 @@ class _Comparison:
                 self.add(stored[keys[0]], getattr(value, field.name, None))
             elif field.has_default and field.name not in supplied_names:
                 self.defaulted_names.add(field.name)
+                self.defaulted_kinds.update(_find_kinds(field.type) or _ANY_KIND)
         if not layout.keeps_extras:
-            self.unknown_keys.update(stored.keys() - known_keys)
+            for key in stored.keys() - known_keys:
+                self.unknown.update((key, kind) for kind in _find_kinds(stored[key]))
