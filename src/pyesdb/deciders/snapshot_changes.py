@@ -50,8 +50,8 @@ class ChangeCheck:
     def __init__(self, initial_state: object) -> None:
         self._field_keys: Collection[object] = ()
         """The keys that serve as field names. Other keys are values."""
-        if isinstance(initial_state, dict):
-            self._field_keys = set(cast("dict[object, object]", initial_state))
+        if isinstance(initial_state, Mapping):
+            self._field_keys = set(cast("Mapping[object, object]", initial_state))
 
     def iter_changes(self, state: object, decoded: object) -> Iterator[Change]:
         """Yield the changes. A part that cannot be compared counts as unchanged."""

@@ -14,7 +14,7 @@ import msgspec
 
 from pyesdb.deciders.snapshot_changes import ChangeCheck
 from pyesdb.model.errors import PyesdbError, RequestError
-from pyesdb.model.event_classes import name_of
+from pyesdb.model.event_classes import name_of, split_union
 from pyesdb.model.fingerprints import (
     describe_code,
     describe_shape,
@@ -66,21 +66,24 @@ class SnapshotCodec[S]:
     ) -> None:
         initial_state = initial()
         self.version = version
-        self._kinds = _find_state_classes(initial_state, evolve)
+        self._kinds = _find_state_classes(initial_state, evolve, split_union)
         function = unwrap_function(evolve)
         name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
         self._changes = ChangeCheck(initial_state)
         self._check_initial_state(initial_state)
         code = version is None
-        parts = [describe_value(evolve)]
-        for kind_name, kind in sorted(self._kinds.items()):
-            parts.append(f"{kind_name} {describe_shape(kind, code=code)}")
-        parts.append(self._encode_initial_state(initial_state, initial()))
+        inputs = describe_value(evolve)
+        initial_text = self._encode_initial_state(initial_state, initial())
+        parts = [*_describe_kinds(self._kinds, code=code), initial_text]
         if code:
             classes = [get_origin(kind) or kind for kind in self._kinds.values()]
             parts.append(describe_code(evolve, *classes))
-        self._base_digest = digest(*parts)
-        self._previous_base_digest = digest(parts[0].replace(*_UNION_NAMES), *parts[1:])
+        self._base_digest = digest(inputs, *parts)
+        if not code:  # 0.7.0 did not see the classes inside an alias
+            kinds = _find_state_classes(initial_state, evolve, _split_without_aliases)
+            parts = [*_describe_kinds(kinds, code=False), initial_text]
+        previous_inputs = inputs, inputs.replace(*_UNION_NAMES)
+        self._previous_base_digests = [digest(text, *parts) for text in previous_inputs]
         self._shapes: Mapping[str, str] = {} if types is None else types.shapes(code=code)
         self.prefix = name[-_NAME_MAX:]
         """The start of the sources of all versions of this decider."""
@@ -127,7 +130,7 @@ class SnapshotCodec[S]:
         if not self.has_same_version(snapshot):
             return False
         types = self.get_types(snapshot)
-        bases = self._base_digest, self._previous_base_digest
+        bases = self._base_digest, *self._previous_base_digests
         made_by = snapshot.metadata.get("made_by")
         return any(made_by == self._compute_digest(base, types) for base in bases)
 
@@ -211,13 +214,24 @@ def _to_data(state: object) -> dict[str, object]:
     return {"kind": type(state).__name__, "state": state}
 
 
-def _find_state_classes(initial_state: object, evolve: Callable[..., object]) -> dict[str, Any]:
+def _describe_kinds(kinds: Mapping[str, object], *, code: bool) -> list[str]:
+    return [f"{name} {describe_shape(kinds[name], code=code)}" for name in sorted(kinds)]
+
+
+def _split_without_aliases(hint: object) -> Iterable[object]:
+    return get_args(hint) if get_origin(hint) is Union else (hint,)
+
+
+def _find_state_classes(
+    initial_state: object,
+    evolve: Callable[..., object],
+    split: Callable[[object], Iterable[object]],
+) -> dict[str, Any]:
     """Return the classes in evolve's return annotation and the initial state's class, by name."""
     try:
-        hint = get_type_hints(unwrap_function(evolve)).get("return")
+        members = split(get_type_hints(unwrap_function(evolve)).get("return"))
     except NameError, TypeError, AttributeError:
-        hint = None
-    members = get_args(hint) if get_origin(hint) is Union else (hint,)
+        members = ()
     kinds: dict[str, object] = {}
     for member in members:
         cls = get_origin(member) or member

@@ -5,7 +5,7 @@ attrs and pydantic are recognised by attributes of a class, without importing th
 
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from typing import Any, Literal, Union, cast, get_args, get_origin
+from typing import Annotated, Any, Literal, TypeAliasType, Union, cast, get_args, get_origin
 
 import msgspec
 
@@ -32,8 +32,30 @@ def kind_of(cls: object) -> Kind | None:
 
 
 def split_union(item: object) -> tuple[object, ...]:
-    """Return the classes of a union such as `A | B`. Any other value is returned alone."""
-    return get_args(item) if get_origin(item) is Union else (item,)
+    """Return the classes of a union such as `A | B`, or of a `type` alias.
+
+    Any other value is returned alone. Raises NameError if an alias uses an undefined name.
+    """
+    origin = get_origin(item)
+    arguments = get_args(item)
+    if isinstance(item, TypeAliasType):
+        return split_union(item.__value__)
+    if isinstance(origin, TypeAliasType):
+        return split_union(_apply_arguments(origin, arguments))
+    if origin is Annotated:
+        return split_union(arguments[0])
+    if origin is Union:
+        return tuple(dict.fromkeys([cls for member in arguments for cls in split_union(member)]))
+    return (item,)
+
+
+def _apply_arguments(alias: TypeAliasType, arguments: tuple[object, ...]) -> object:
+    """Return the value of a generic alias, which may use its parameters in another order."""
+    by_parameter = dict(zip(alias.__type_params__, arguments, strict=False))
+    parameters = getattr(alias.__value__, "__parameters__", ())
+    if not parameters:
+        return alias.__value__
+    return alias.__value__[*[by_parameter.get(parameter, Any) for parameter in parameters]]
 
 
 def name_of(cls: type) -> str:

@@ -5,7 +5,7 @@ and a resource such as a logger keep their identity.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, MutableMapping
 from contextlib import suppress
 from copy import deepcopy
 from enum import Enum
@@ -17,7 +17,7 @@ from pyesdb.model.errors import RequestError
 from pyesdb.model.event_classes import is_mutable_class, kind_of, name_of
 from pyesdb.model.state_images import find_layout
 
-_MUTABLE_CONTAINERS = list, dict, set, deque, bytearray
+_MUTABLE_CONTAINERS = list, MutableMapping, set, deque, bytearray
 _SCALARS = frozenset((type(None), bool, int, float, str, bytes))
 
 
@@ -60,7 +60,7 @@ def _find_parts(state: object) -> dict[int, object]:
 
 
 def _list_members(value: object) -> list[object]:
-    if isinstance(value, dict):
+    if isinstance(value, Mapping):
         mapping = cast("Mapping[object, object]", value)
         return [*mapping, *mapping.values()]
     if isinstance(value, (list, tuple, set, frozenset, deque)):

@@ -8,7 +8,7 @@ import io
 import pickle
 import sys
 from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import is_dataclass
 from datetime import date, datetime
 from decimal import Decimal
@@ -47,14 +47,14 @@ class _ImagePickler(pickle.Pickler):
                 content.append(slot.__get__(value))
             except AttributeError:  # the slot is empty
                 content.append(None)
-        if isinstance(value, dict):
-            content.append(_list_items(cast("dict[object, object]", value)))
+        if isinstance(value, Mapping):
+            content.append(_list_items(cast("Mapping[object, object]", value)))
         elif isinstance(value, (list, tuple, set, deque)):
             content.append(list(cast("list[object]", value)))
         return tuple, (), content  # as the third item, the content may refer back to the object
 
 
-def _list_items(mapping: dict[object, object]) -> list[tuple[object, object]]:
+def _list_items(mapping: Mapping[object, object]) -> list[tuple[object, object]]:
     """Return a mapping's items, except the empty ones that reading a defaultdict may add."""
     if not isinstance(mapping, defaultdict):
         return list(mapping.items())
@@ -70,7 +70,7 @@ def _is_default(value: object) -> bool:
 @lru_cache(maxsize=1024)
 def find_layout(kind: type) -> tuple[list[Any], set[str]] | None:
     """Return a class's slots and its cached properties, or None if only its identity counts."""
-    is_container = issubclass(kind, (dict, SimpleNamespace))
+    is_container = issubclass(kind, (Mapping, SimpleNamespace))
     if str(kind.__module__).partition(".")[0] in _NOT_STATE and not is_container:
         return None
     slots: list[Any] = []
@@ -100,7 +100,7 @@ def _list_flat_values(state: object) -> list[object] | None:
 @lru_cache(maxsize=1024)
 def _is_plain_dataclass(kind: type) -> bool:
     """Return True for a dataclass whose instances have their whole state in `__dict__`."""
-    is_container = issubclass(kind, (dict, list, tuple, set, deque))
+    is_container = issubclass(kind, (Mapping, list, tuple, set, deque))
     has_dict = "__slots__" not in vars(kind) and find_layout(kind) == ([], set())
     return is_dataclass(kind) and has_dict and not is_container
 

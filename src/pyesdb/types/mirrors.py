@@ -14,7 +14,6 @@ import msgspec
 from msgspec import Raw
 from msgspec import inspect as mi
 
-from pyesdb.model.event_classes import split_union
 from pyesdb.model.formats.pydantic_models import is_model
 
 
@@ -147,7 +146,7 @@ def inspect_hint(hint: Any) -> mi.Type | None:
     arguments = get_args(hint)
     if origin is Annotated:
         return inspect_hint(arguments[0])
-    if len(split_union(hint)) > 1:
+    if origin is Union:
         return mi.UnionType(cast("Any", tuple(map(inspect_hint, arguments))))
     if arguments and _is_container(origin):
         item: Any = inspect_hint(arguments[-1])

@@ -1,6 +1,6 @@
 """Upcasts the data of old events, and decides which upcasters apply to a renamed type."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple, cast
 
@@ -65,8 +65,8 @@ class ExactNumberCodec:
             return value if stored is None else msgspec.Raw(stored[1])
         if isinstance(value, _SCALARS):
             return value
-        if isinstance(value, dict):
-            pairs = cast("dict[object, object]", value).items()
+        if isinstance(value, Mapping):
+            pairs = cast("Mapping[object, object]", value).items()
             return {key: self._restore_digits(part, what) for key, part in pairs}
         if isinstance(value, (list, tuple)):
             return [self._restore_digits(part, what) for part in cast("list[object]", value)]
