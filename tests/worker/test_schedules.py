@@ -183,15 +183,6 @@ def test_after_gives_a_store_the_ticks_since_its_creation(
     assert ticks.run(name="later", after=january(6, 0)) == [6, 6]
 
 
-def test_a_changed_expression_applies_after_the_pending_tick(
-    local: Harness, clock: FrozenClock
-) -> None:
-    ticks, _ = start(local)
-    clock.set(january(2, 12))
-    ticks.run("0 5 * * *")
-    assert [tick.due for tick in ticks] == [january(1), january(1, 5), january(2, 5)]
-
-
 @pytest.mark.parametrize(
     ("options", "text"),
     [
@@ -207,6 +198,7 @@ def test_a_changed_expression_applies_after_the_pending_tick(
         ({"tz": ""}, "time zone '' is unknown"),
         ({"tz": None}, "time zone None is unknown"),
         ({"after": datetime(2030, 1, 1)}, "after"),  # noqa: DTZ001
+        ({"missed": "none"}, "missed"),
         ({"batch": 10}, "batch"),
         ({"name": ""}, "name of a schedule"),
     ],

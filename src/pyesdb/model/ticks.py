@@ -1,24 +1,45 @@
 """The events of a schedule. Each one announces a due time in the system stream `$schedule:NAME`.
 
-Invariant: all these events have the same size, so their number gives the bytes that quotas omit.
+The event's type is the tick's kind:
+
+- `REGULAR`: a time of the expression, with the UTC offset of the schedule's zone.
+- `EXTRA`: a run on request. It has its own series, gets no successor, and never moves.
+- `IN_UTC`: a regular tick of 0.7.0, which recorded no offset.
+
+`ReplaceTick` settles the pending tick without running it, and appends a new one. For a run on
+request, it appends the extra tick and then a copy of the pending one. So the event before an
+extra tick has not run.
+
+Invariants:
+- The newest event is the pending tick, and never an extra one. Workers of 0.7.0 rely on that.
+- All these events have the same size, so their number gives the bytes that quotas omit, and a
+  server of 0.7.0 accepts them. The shorter type names make room for the offset.
 """
 
 from datetime import UTC, datetime
 from typing import Annotated
 
 import msgspec
+from msgspec.structs import replace
 
 from pyesdb.model import commands as c
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.ids import uuid7_bytes
 
+REGULAR = "$TickTime"
+EXTRA = "$TickOnce"
+IN_UTC = "$TickScheduled"
+
 
 class ScheduledTick(msgspec.Struct, frozen=True):
-    """The data of an event."""
+    """The content of an event."""
 
     due: Annotated[datetime, msgspec.Meta(tz=True)]
+    """In whole seconds. Effect ids use it, even if a changed schedule runs at another time."""
     series: str
     """A digest of the schedule's first name. Effect ids use it, so they survive a renaming."""
+    kind: str = REGULAR
+    """The event's type."""
 
 
 def to_series(name: str) -> str:
@@ -27,8 +48,12 @@ def to_series(name: str) -> str:
 
 
 def _to_part(stream: str, expected: int, tick: ScheduledTick, id_: bytes) -> c.StreamAppend:
-    data = msgspec.json.encode(ScheduledTick(tick.due.astimezone(UTC), tick.series))
-    return c.stream_append(stream, expected, [("$TickScheduled", id_, None, None, data, b"", ())])
+    if tick.kind == IN_UTC:
+        due = tick.due.astimezone(UTC)
+    else:  # msgspec would shorten +00:00 to Z
+        due = tick.due.isoformat(timespec="seconds")
+    data = msgspec.json.encode({"due": due, "series": tick.series})
+    return c.stream_append(stream, expected, [(tick.kind, id_, None, None, data, b"", ())])
 
 
 _SAMPLE = ScheduledTick(datetime(2030, 1, 1, tzinfo=UTC), to_series(""))
@@ -40,10 +65,10 @@ def append_tick(stream: str, expected: int, tick: ScheduledTick) -> c.AppendEven
     return c.append_events(uuid7_bytes(), [_to_part(stream, expected, tick, uuid7_bytes())])
 
 
-def decode_tick(data: bytes) -> ScheduledTick:
-    """Decode the data of an event. Raises InvalidEvent."""
+def decode_tick(data: bytes, kind: str = REGULAR) -> ScheduledTick:
+    """Decode the data and the type of an event. Raises InvalidEvent."""
     try:
-        return msgspec.json.decode(data, type=ScheduledTick)
+        return replace(msgspec.json.decode(data, type=ScheduledTick), kind=kind)
     except msgspec.DecodeError as error:
         raise InvalidEvent(f"The event is not a tick of a schedule: {error}") from None
 

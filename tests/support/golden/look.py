@@ -184,7 +184,7 @@ def records_of_deploys(db: pyesdb.Database) -> dict[str, Any]:
     meta = node_of(db).runtime("deployed").peek(lambda reader: dict(reader.all("meta")))
     prefixes = "subscription ", "retired subscription ", "skipped events queued "
     store = db.store("deployed")
-    ticks = store.read_all(select=select.event_type("$TickScheduled"), system=True)
+    ticks = store.read_all(select=select.stream("$schedule:nightly"), system=True)
     return {
         "subscriptions": {key: meta[key] for key in meta if key.startswith(prefixes)},
         "visible ticks": [tick.json() for tick in ticks],
