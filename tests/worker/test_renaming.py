@@ -105,9 +105,9 @@ def test_a_release_does_not_consume_a_subscription_that_was_just_widened(
     new, by_new = release(local, Issued, "New", "Old")
     ensure = polling.ensure_subscription
 
-    async def widen_afterwards(plan: Any, tenant: Any) -> Any:
+    async def widen_afterwards(*arguments: Any) -> Any:
         monkeypatch.undo()
-        row = await ensure(plan, tenant)
+        row = await ensure(*arguments)
         new.run_until_idle()
         store.append("s", [NewEvent("New"), NewEvent("Old")])
         return row if uses_new_row else None

@@ -85,9 +85,9 @@ def test_a_store_with_another_selector_is_refused_among_new_stores(
     create_stores(local, 1)
     worker, create = consuming(local), polling.create_subscription
 
-    async def let_another_release_go_first(plan: Any, store: Any) -> Any:
+    async def let_another_release_go_first(plan: Any, store: Any, history_end: Any) -> Any:
         store.save_subscription("notes", select.event_type("Other"))
-        return await create(plan, store)
+        return await create(plan, store, history_end)
 
     monkeypatch.setattr(polling, "create_subscription", let_another_release_go_first)
     with local.running(worker):

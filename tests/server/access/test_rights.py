@@ -17,7 +17,7 @@ SHOWN_IN_PART = {
     "ListStores", "ListTrash", "ListTemplates", "ListFigures", "ListClients", "Audit",
     "SummarizeCatalog", "ListStoreRows", "SumUpStores", "ListSubscriptionRows", "ChangedStores",
     "SummarizeStores", "RecordProjections", "RemoveProjection", "RecordForgotten",
-    "Pull", "DescribeWorkers",
+    "RecordConsumers", "Pull", "DescribeWorkers",
 }  # fmt: skip
 """Their answers have only what the client may see (tests/server/access/test_tenants.py)."""
 OF_A_TRANSFER = {

@@ -169,8 +169,8 @@ class ClaimSender:
         self.in_flight = in_flight
         self.background = BackgroundSender(store, number, in_flight, on_answer)
         self.page = ClaimSizer()
-        self.hidden: bool | None = True
-        """If False, hidden events count as handled. For None, see `Poll.hides_history`."""
+        self.hidden: bool | UnsetType | None = True
+        """If False, hidden events count as handled. None, UNSET: see `Poll.hides_history`."""
         self.shows_after: int | UnsetType = UNSET
         """If set, `hidden` applies only up to this position, and not to redeliveries."""
         self.cursor = self.scanned = cursor

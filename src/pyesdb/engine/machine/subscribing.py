@@ -10,6 +10,7 @@ from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import (
     DUE,
     HISTORY,
+    HISTORY_END,
     NARROWED,
     NO_SUCCESSOR,
     RETIRED,
@@ -122,6 +123,10 @@ def _create(tx: Tx, command: c.SaveSubscription, rules: Rules) -> Done | Refused
     _record_start(tx, number, after)
     if tx.meta["machine"] >= c.HISTORY_SINCE and tx.state.position:
         tx.set_meta(f"{HISTORY}{number}", tx.state.position)
+    if command.history_end is not msgspec.UNSET:
+        tx.flush()
+        if tx.all("has_event_until", command.history_end):
+            tx.set_meta(f"{HISTORY_END}{number}", command.history_end)
     return Done(number)
 
 
@@ -163,7 +168,7 @@ def widen(tx: Tx, command: c.WidenSubscription) -> Done | Refused:
 
 
 def queue_skipped(tx: Tx, command: c.QueueSkipped) -> Done | Refused:
-    """Queue passed events, except those from before the subscription's start."""
+    """Queue passed events, except the hidden history and events before the start."""
     subscription = find_by_number(tx, command.subscription)
     if isinstance(subscription, Refused):
         return subscription
@@ -175,6 +180,9 @@ def queue_skipped(tx: Tx, command: c.QueueSkipped) -> Done | Refused:
     start = tx.meta.get(f"{START}{subscription.id}", 0)
     positions = {p for p in command.positions if start < p <= subscription.cursor}
     tx.flush()
+    if history_end := tx.meta.get(f"{HISTORY_END}{subscription.id}"):
+        bounds = tx.meta[f"{HISTORY}{subscription.id}"], history_end
+        positions -= {row[0] for row in tx.find("hidden_history", sorted(positions), *bounds)}
     Deliveries(subscription).queue_passed(positions)
     if command.is_last:
         tx.set_meta(key, command.subscription)
@@ -204,7 +212,7 @@ def remove(tx: Tx, command: c.RemoveSubscription | c.RetireSubscription) -> Done
         subscriptions.retire(tx, [command.name, *previous_names], NO_SUCCESSOR)
     else:
         _drop_keys(tx, *[RETIRED + name for name in previous_names])
-    prefixes = START, HISTORY, NARROWED, _QUEUED
+    prefixes = START, HISTORY, HISTORY_END, NARROWED, _QUEUED
     _drop_keys(tx, *[f"{prefix}{subscription.id}" for prefix in prefixes])
     tidy.drop_deliveries(tx, subscription.id)
     return Done(subscription.id)

@@ -40,6 +40,8 @@ START = "subscription start "
 HISTORY = "subscription history "
 """The prefix of the `meta` keys for the store's head when a subscription was created (version 7).
 See `Poll.hides_history`."""
+HISTORY_END = "subscription history end "
+"""The prefix of the `meta` keys for `SaveSubscription.history_end`, if an event is that old."""
 NARROWED = "subscription narrowed "
 """The prefix of the `meta` keys for the cursor at which a replacement has dropped type names
 (version 7). It becomes the start at the next change of the selector, which may bring them back."""

@@ -182,13 +182,16 @@ def _change_records(node: Node, change: Callable[[Records], Records]) -> None:
         custom = msgspec.json.encode({"projections": changed})
         if len(custom) > APPEND_BYTES_MAX:
             raise _build_limit_error(APPEND_BYTES_MAX, len(custom))
-        changes: dict[str, int | bytes | None] = {"custom": custom}
-        fields = STREAM, changes, msgspec.UNSET, revision, True
         with suppress(WrongExpectedRevision):  # another worker was faster
-            node.system.submit(
-                c.with_digest(c.SetStreamMetadata, uuid7_bytes(), *fields), _COMMIT_S
-            )
+            write_custom(node, STREAM, custom, revision)
             return
+
+
+def write_custom(node: Node, stream: str, custom: bytes, revision: int) -> None:
+    """Replace the custom metadata of a stream of `$system`. Raises WrongExpectedRevision."""
+    changes: dict[str, int | bytes | None] = {"custom": custom}
+    fields = stream, changes, msgspec.UNSET, revision, True
+    node.system.submit(c.with_digest(c.SetStreamMetadata, uuid7_bytes(), *fields), _COMMIT_S)
 
 
 def _build_limit_error(limit: int, value: int) -> LimitExceeded:

@@ -50,7 +50,7 @@ def administer(
     if isinstance(request, m.DescribeWorkers):
         view = shared.workers(identity, request.store_ids)
         return view.answer(request, shared.sampler.get_heads)
-    if isinstance(request, a.RecordProjections | a.RemoveProjection | a.RecordForgotten):
+    if isinstance(request, a.RecordRequest):
         writable = identity.stores if "write" in identity.rights else ()
         request = msgspec.structs.replace(request, writable=writable)
     if "admin" in identity.rights and not isinstance(request, a.ChangedStores):

@@ -10,11 +10,18 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from pyesdb.engine.log.clock import LogClock
-from pyesdb.engine.machine.subscriptions import HISTORY, decode_rules
+from pyesdb.engine.machine.subscriptions import HISTORY, HISTORY_END, decode_rules
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.progress import state
-from pyesdb.engine.store.reading.read import AllRead, OneConnection, Source, build, visible_rows
+from pyesdb.engine.store.reading.read import (
+    AllRead,
+    OneConnection,
+    Source,
+    build,
+    position_at,
+    visible_rows,
+)
 from pyesdb.model.calls import queries as q
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
@@ -105,15 +112,27 @@ def _read_after(reader: Reader, position: int, query: q.Poll) -> q.ReadAll:
     """Return the read for the next events. It ends where the rule for hidden events changes."""
     is_schedule = query.select is not None and bool(find_schedule_stream(query.select.clauses))
     read = q.ReadAll(after=position, select=query.select, system=is_schedule, hidden=query.hidden)
-    if query.hides_history:
-        rows = reader.all("meta_value", f"{HISTORY}{query.number % GENERATION}")
-        if rows and position < rows[0][0]:
-            return replace(read, before=rows[0][0] + 1, hidden=False)
+    if position < (history_end := _find_history_end(reader, position, query)):
+        return replace(read, before=history_end + 1, hidden=False)
     if query.shows_after is UNSET:
         return read
     if position < query.shows_after:
         return replace(read, before=query.shows_after + 1)
     return replace(read, hidden=UNSET)
+
+
+def _find_history_end(reader: Reader, position: int, query: q.Poll) -> int:
+    """Return the end of the subscription's hidden history, or 0 if a read has passed it."""
+    if query.hides_history is False or query.hidden is False:
+        return 0
+    row_id = query.number % GENERATION
+    heads = reader.all("meta_value", f"{HISTORY}{row_id}")
+    if not heads or heads[0][0] <= position:
+        return 0
+    if query.hides_history:
+        return heads[0][0]
+    times = reader.all("meta_value", f"{HISTORY_END}{row_id}")
+    return min(heads[0][0], position_at(reader, times[0][0])) if times else 0
 
 
 def _can_claim_any(rows: list[Row], query: q.Poll, rules: Kept, in_flight: list[Row]) -> bool:
