@@ -493,3 +493,71 @@ def test_other_events_may_have_the_id_or_an_address_of_others(db: Any, other_add
     store.append("order-2", NewEvent("Confirmed", {"customer": "c11", "to": other_address}))
     arguments = ADA | {"streams": ["customer-c1", "cart-c1"], "fields": FIELDS}
     assert [store.erase_person(**arguments).removed for _ in range(2)] == [2, 0]
+
+
+ESCAPED = msgspec.Raw(b'{"to": "ada.zo\\u00eb@example.org"}')
+
+
+@pytest.mark.parametrize(
+    ("stream", "event"),
+    [
+        ("bill-1", NewEvent("ReceiptSent", {"to": MAIL})),
+        ("bill-1", NewEvent("ReceiptSent", ESCAPED)),
+        ("bill-1", NewEvent("Noted", {"text": f"Write to <{MAIL.lower()}>."})),
+        ("bill-1", NewEvent("Noted", f"To: {MAIL}".encode(), content_type="text/plain")),
+        ("bill-1", NewEvent("Noted", metadata={"login": MAIL})),
+        ("bill-1", NewEvent("Noted", tags=[f"mail-{MAIL}"])),
+        (f"mail-{MAIL}", NewEvent("Noted")),
+    ],
+)
+@pytest.mark.parametrize("is_declared", [False, True])
+def test_an_address_is_found_without_the_id(
+    db: Any, stream: str, event: NewEvent, is_declared: bool
+) -> None:
+    store = db.create_store("shop")
+    data = {"customer": {"id": "c1", "email": MAIL}}
+    store.append("customer-c1", NewEvent("Issued" if is_declared else "Registered", data))
+    store.append(stream, event)
+    with pytest.raises(pyesdb.RequestError, match="A personal value stays") as caught:
+        store.erase_person(**ADA, fields=FIELDS)
+    assert "example.org" not in str(caught.value)
+    assert store.erase_person(**ADA | {"streams": ["customer-c1", stream]}, fields=FIELDS).removed
+
+
+@pytest.mark.parametrize(
+    "custom", [{"contact": MAIL}, {"customer": "c1", "to": [MAIL]}, {MAIL: "subscribed"}]
+)
+@pytest.mark.parametrize("stream", ["bill-of-c2", "without-events"])
+def test_an_address_is_found_in_the_metadata_of_a_stream(db: Any, stream: str, custom: Any) -> None:
+    store = open_mail_shop(db)
+    store.set_stream_metadata(stream, custom=custom, missing_ok=True)
+    with pytest.raises(pyesdb.RequestError, match=f"stream '{stream}', in its name or its meta"):
+        store.erase_person(**ADA, fields=FIELDS)
+    store.set_stream_metadata(stream, custom={"from": "shop@example.org"}, missing_ok=True)
+    assert store.erase_person(**ADA, fields=FIELDS).redacted == 1
+
+
+@pytest.mark.parametrize(
+    "address", [f"dr.{MAIL}", f"mary-{MAIL}", f"{MAIL}.uk", f"x{MAIL}", "shop@example.org"]
+)
+def test_an_event_without_the_id_may_have_a_longer_or_a_shared_address(
+    db: Any, address: str
+) -> None:
+    store = open_mail_shop(db)
+    store.append(f"user-{address}", NewEvent("ReceiptSent", {"to": address}))
+    assert store.erase_person(**ADA, fields=FIELDS).removed == 2
+
+
+def test_a_person_s_stream_may_name_another_customer(db: Any) -> None:
+    store = open_mail_shop(db)
+    store.append("customer-c1", NewEvent("Invited", {"friend": "bob@example.org"}))
+    assert store.erase_person(**ADA, fields=FIELDS).removed == 3
+
+
+@pytest.mark.parametrize("shared", [MAIL, "shop@example.org"])
+def test_an_excused_address_hides_no_later_one(db: Any, shared: str) -> None:
+    store = open_mail_shop(db, other_address=shared)
+    store.append("a", NewEvent("Noted", {"to": shared}))
+    store.append("a", NewEvent("Noted", {"about": "c1", "to": MAIL}))
+    with pytest.raises(pyesdb.RequestError, match="position 8"):
+        store.erase_person(**ADA, fields=FIELDS)

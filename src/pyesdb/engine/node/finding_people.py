@@ -1,12 +1,12 @@
 """Plans the erasure of a person: finds their events, and refuses an erasure that leaves data.
 
-This module only reads. SQLite searches the events for the text of the id, so Python decodes few
-events of other people.
+This module only reads. SQLite searches the events for the id and the addresses, so Python decodes
+few events of other people.
 """
 
 import json
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from difflib import SequenceMatcher
 from functools import cache, partial
 from itertools import product
@@ -30,13 +30,16 @@ from pyesdb.model.redaction import DATA, PersonalFields, is_replaced, redact
 from pyesdb.model.selectors import any_stream
 from pyesdb.model.value_search import collect_scalars, find_long_values, has_word, to_searchable
 
-_SPAN = 20_000
-"""One query searches this many positions."""
+_SPAN = 2_500
+"""One query searches this many positions. A search that stops early wastes the rest of them."""
 _EVENTS = 64
 """At most this many events are loaded at once, because each may be a megabyte."""
 _SIMILARITY = 0.9
 """Two names are this similar if one has a typo. "OrderPaid" and "OrderPlaced" have 0.8."""
 _ADDRESS = re.compile(r"(?<![\w.+-])[\w.+-]+@[\w-]+(?:\.[\w-]+)+")
+_UNESCAPED = re.compile("[0-9A-Za-z_.:@-]+")
+_PATTERN_MAX = 200
+"""A pattern has only so many characters of a value, because SQLite limits its length."""
 _Query = Callable[[int, Reader], list[int]]
 """Lists positions in the span past a position."""
 
@@ -44,7 +47,15 @@ _Query = Callable[[int, Reader], list[int]]
 class ErasurePlan:
     """The changes that erase a person from the events past a position."""
 
-    def __init__(self, runtime: StoreRuntime, job: ErasePerson, after: int = 0) -> None:
+    def __init__(
+        self,
+        runtime: StoreRuntime,
+        job: ErasePerson,
+        on_position: Callable[[int], None],
+        after: int = 0,
+    ) -> None:
+        """`on_position` gets the progress of each search, and may raise an error to abort."""
+        self._on_position = on_position
         self._runtime = runtime
         self._job = job
         self._after = after
@@ -57,13 +68,17 @@ class ErasurePlan:
         """The person's declared values."""
         self._undeclared: dict[str, str] = {}
         """The other email addresses in the person's streams, each with its first event's type."""
+        self._addresses: set[str] = set()
+        """The declared and the undeclared addresses."""
+        self._is_shared = cache(self._search_same_role)
+        self._is_declared_for_others = cache(self._search_other_people)
 
     @property
     def redactions(self) -> list[RedactionPlan]:
         """The redactions of the person's events. On a repetition, they have no positions."""
         return list(self._plans.values())
 
-    def search(self, on_position: Callable[[int], None]) -> None:
+    def search(self) -> None:
         """Complete the plan. Raises RequestError, SnapshotConflict or LimitExceeded."""
         job = self._job
         if job.streams:
@@ -74,7 +89,7 @@ class ErasurePlan:
                 self._add_own(read.next_piece())
         types = sorted({entry.type for entry in job.fields})
         queries = [partial(_list_positions, type_, _to_patterns(job.person)) for type_ in types]
-        for event in self._read_candidates(queries, on_position):
+        for event in self._read_candidates(queries, self._after):
             if event.stream in self.streams:
                 continue
             if fields := people.select_person(job.fields, event, job.person):
@@ -99,41 +114,101 @@ class ErasurePlan:
         if self._values and not job.keep_snapshots:
             self._runtime.ask(self._check_snapshots)
 
-    def check_other_events(self, on_position: Callable[[int], None]) -> None:
+    def check_other_places(self) -> None:
         """Raise RequestError if a stream or a declaration was forgotten, as far as values show."""
-        job = self._job
-        declared = set(_ADDRESS.findall("\n".join(self._values)))
-        addresses = {*declared, *self._undeclared} - {job.person.casefold()}
-        if job.elsewhere_ok or not (addresses or self._values):
+        person = self._job.person
+        declared = _find_addresses("\n".join(self._values))
+        for address in declared:
+            self._undeclared.pop(address, None)
+        self._addresses = {*declared, *self._undeclared} - {person.casefold()}
+        if self._job.elsewhere_ok or not (self._addresses or self._values):
             return
-        is_shared = cache(partial(self._is_shared, on_position))
-        query = partial(_list_leftovers, job.person, addresses | self._values)
-        skipped = {entry.type for entry in job.fields if job.missing_ok}
-        for event in self._read_candidates([query], on_position):
-            text = self._to_undeclared_text(event)
-            if event.stream in self.streams or event.type in skipped or not self._has_id(text):
-                continue
-            mentioned = {address for address in addresses if has_word(text, address)}
-            has_all = self._values and all(has_word(text, value) for value in self._values)
-            if has_all or mentioned & declared or not all(map(is_shared, mentioned)):
-                name = event.stream.casefold()
-                is_personal = any(value in name for value in addresses | self._values)
-                place = "another stream" if is_personal else f"stream {event.stream!r}"
-                raise RequestError(
-                    f"A personal value stays in {place}, in the event {event.type!r} at position "
-                    f"{event.position:,}. Nothing was changed. Name that stream, declare the "
-                    "event's personal fields, or pass "
-                    + named("elsewhere_ok", "elsewhere_ok")
-                    + "."
-                )
+        excused = self._check_addresses()
+        # Other people's addresses, and values that are no addresses, count only beside the id.
+        values = {address for address in excused if not self._is_shared(address)}
+        if not declared & (self._addresses - excused):
+            values |= self._values
+        if values:
+            for event in self._read_candidates([partial(_list_with_id, person, values)], 0):
+                self._check_event(event)
+        query = partial(_list_streams, self._addresses | self._values)
+        for name, custom, position in self._runtime.ask(query):
+            if name not in self.streams:
+                text = "\n".join([to_searchable(custom), *_split_names([name])]).casefold()
+                part = "its name or its metadata"
+                if position is not None:  # the error may have to hide the name
+                    part += f" (see the event at position {position:,})"
+                self._check_text(text, name, part)
 
-    def _is_shared(self, on_position: Callable[[int], None], address: str) -> bool:
+    def _check_addresses(self) -> set[str]:
+        """Check the events that have an address. Return the addresses that others have too."""
+        excused: set[str] = set()
+        after = 0
+        while searched := self._addresses - excused:
+            for event in self._read_candidates([partial(_list_with_address, searched)], after):
+                # Such an address may be in every event, so the search continues without it.
+                if found := self._check_event(event) & searched:
+                    excused |= found
+                    after = event.position
+                    break
+            else:
+                break
+        return excused
+
+    def _check_event(self, event: RecordedEvent) -> set[str]:
+        job = self._job
+        is_skipped = job.missing_ok and any(entry.type == event.type for entry in job.fields)
+        if event.stream in self.streams or is_skipped:
+            return set()
+        part = f"the event {event.type!r} at position {event.position:,}"
+        excused = self._check_text(self._to_undeclared_text(event), event.stream, part)
+        return excused | (self._find_addresses_of_others(event) & self._addresses)
+
+    def _check_text(self, text: str, stream: str, part: str) -> set[str]:
+        """Refuse an event or a stream that has a personal value. Return its excused addresses."""
+        has_id = self._has_id(text)
+        if has_id:
+            mentioned = {address for address in self._addresses if has_word(text, address)}
+        else:  # "lee@example.org" is a word in "ann.lee@example.org"
+            mentioned = self._addresses & _find_addresses(text)
+        has_all = has_id and self._values and all(has_word(text, value) for value in self._values)
+        if has_all or not all(self._is_excused(address, has_id=has_id) for address in mentioned):
+            raise self._build_leftover_error(stream, part)
+        return mentioned
+
+    def _is_excused(self, address: str, *, has_id: bool) -> bool:
+        return self._is_shared(address) or (not has_id and self._is_declared_for_others(address))
+
+    def _build_leftover_error(self, stream: str, part: str) -> RequestError:
+        is_personal = any(value in stream.casefold() for value in self._addresses | self._values)
+        place = "another stream" if is_personal else f"stream {stream!r}"
+        return RequestError(
+            f"A personal value stays in {place}, in {part}. Nothing was changed. Name that stream, "
+            "declare the field, or pass " + named("elsewhere_ok", "elsewhere_ok") + "."
+        )
+
+    def _search_same_role(self, address: str) -> bool:
         """Whether others have an undeclared address in the same role, such as a shop's sender."""
-        patterns = f"%{_to_unescaped(address)}%", "*", "*"
-        query = partial(_list_positions, self._undeclared[address], patterns)
-        events = self._read_candidates([query], on_position)
+        if address not in self._undeclared:
+            return False
+        events = self._read_with_address([self._undeclared[address]], address)
         texts = (self._to_undeclared_text(e) for e in events if e.stream not in self.streams)
-        return any(has_word(text, address) and not self._has_id(text) for text in texts)
+        return any(address in _find_addresses(text) and not self._has_id(text) for text in texts)
+
+    def _search_other_people(self, address: str) -> bool:
+        """Whether another person has an address in a declared field, as a spouse may."""
+        events = self._read_with_address({entry.type for entry in self._job.fields}, address)
+        return any(address in self._find_addresses_of_others(event) for event in events)
+
+    def _read_with_address(self, types: Iterable[str], address: str) -> Iterator[RecordedEvent]:
+        patterns = _to_like(address), "*", "*"
+        queries = [partial(_list_positions, type_, patterns) for type_ in sorted(types)]
+        return self._read_candidates(queries, 0)
+
+    def _find_addresses_of_others(self, event: RecordedEvent) -> set[str]:
+        """Return the addresses in the declared fields of the event's other people."""
+        others = people.select_others(self._job.fields, event, self._job.person)
+        return _find_addresses("\n".join(self._find_values(event, others)))
 
     def _has_id(self, text: str) -> bool:
         person = self._job.person.casefold()
@@ -146,7 +221,7 @@ class ErasurePlan:
         contents = event.data, raw_metadata(event)
         contents = (redact(*contents, blanks) or contents)[:2]
         ids = [people.read_id(people.decode(event.data), entry.person) for entry in declared]
-        texts = *map(to_searchable, contents), *ids, event.stream, *event.tags
+        texts = *map(to_searchable, contents), *ids, *_split_names([event.stream, *event.tags])
         return "\n".join(texts).casefold()
 
     def _add_own(self, events: list[RecordedEvent]) -> None:
@@ -158,12 +233,10 @@ class ErasurePlan:
                 for address in _ADDRESS.findall(self._to_undeclared_text(event)):
                     self._undeclared.setdefault(address, event.type)
 
-    def _read_candidates(
-        self, queries: Sequence[_Query], on_position: Callable[[int], None]
-    ) -> Iterator[RecordedEvent]:
-        """Yield the events that the queries find."""
-        for after in range(self._after, self.end, _SPAN) if queries else ():
-            on_position(after)
+    def _read_candidates(self, queries: Sequence[_Query], past: int) -> Iterator[RecordedEvent]:
+        """Yield the events that the queries find past a position."""
+        for after in range(past, self.end, _SPAN) if queries else ():
+            self._on_position(after)
             for query in queries:
                 rows = self._runtime.ask(partial(query, after))
                 for start in range(0, len(rows), _EVENTS):
@@ -176,12 +249,7 @@ class ErasurePlan:
         indexes = tuple(map(job.fields.index, fields))
         if indexes not in self._plans:
             self._plans[indexes] = self._create_plan(fields)
-        document = people.decode(event.data)
-        others = [
-            entry
-            for entry in people.select_version(job.fields, event)
-            if people.read_id(document, entry.person) not in ("", job.person)
-        ]
+        others = people.select_others(job.fields, event, job.person)
         shared = self._find_values(event, others)  # such as the surname of a spouse
         self._plans[indexes].examine(event, {job.person.casefold(), *shared})
         self._values |= self._find_values(event, fields)
@@ -281,16 +349,43 @@ def _list_positions(type_: str, patterns: Sequence[str], after: int, reader: Rea
     return [position for (position,) in rows]
 
 
-def _list_leftovers(person: str, values: set[str], after: int, reader: Reader) -> list[int]:
+def _list_with_id(person: str, values: set[str], after: int, reader: Reader) -> list[int]:
     text = person[:8] if people.UUID_TEXT.fullmatch(person) else _to_unescaped(person)
-    patterns = json.dumps([f"%{_to_unescaped(value)}%" for value in values])
+    patterns = _encode_patterns(values)
     rows = reader.all("positions_with_id_and_value", after, after + _SPAN, f"%{text}%", patterns)
     return [position for (position,) in rows]
 
 
+def _list_with_address(addresses: set[str], after: int, reader: Reader) -> list[int]:
+    rows = reader.all("positions_with_address", after, after + _SPAN, _encode_patterns(addresses))
+    return [position for (position,) in rows]
+
+
+def _list_streams(values: set[str], reader: Reader) -> list[tuple[str, bytes, int | None]]:
+    return reader.all("streams_with_value", _encode_patterns(values))
+
+
+def _find_addresses(text: str) -> set[str]:
+    return set(_ADDRESS.findall(text))
+
+
+def _split_names(names: list[str]) -> list[str]:
+    """Add each name without its category, because an address may contain a hyphen too."""
+    return [*names, *(name.partition("-")[2] for name in names if "@" in name)]
+
+
+def _encode_patterns(values: set[str]) -> str:
+    return json.dumps(list(map(_to_like, values)))
+
+
+def _to_like(value: str) -> str:
+    """Return a pattern that matches a value in JSON, whichever characters are escaped."""
+    return "%".join(["", *_UNESCAPED.findall(value[:_PATTERN_MAX]), ""])
+
+
 def _to_unescaped(text: str) -> str:
     """Return the longest part of a text that no JSON encoder escapes."""
-    return max(re.findall("[0-9A-Za-z_.:@-]+", text), key=len, default="")
+    return max(_UNESCAPED.findall(text), key=len, default="")
 
 
 def _to_patterns(person: str) -> tuple[str, str, str]:

@@ -131,6 +131,20 @@ WHERE e.position > ?1 AND e.position <= ?2
     AND EXISTS (SELECT 1 FROM json_each(?4) WHERE s.name || e.tags || e.metadata || e.data LIKE value)
 ORDER BY e.position;
 
+-- name: positions_with_address
+WITH pattern AS MATERIALIZED (SELECT value FROM json_each(?3))
+SELECT position FROM event WHERE position > ?1 AND position <= ?2
+    AND (instr(data, x'40') OR instr(metadata, x'40') OR instr(tags, x'40'))
+    AND EXISTS (SELECT 1 FROM pattern WHERE CAST(data AS TEXT) LIKE value
+        OR CAST(metadata AS TEXT) LIKE value OR CAST(tags AS TEXT) LIKE value)
+ORDER BY position;
+
+-- name: streams_with_value
+WITH pattern AS MATERIALIZED (SELECT value FROM json_each(?1))
+SELECT name, coalesce(custom, x''), (SELECT position FROM by_stream WHERE stream = s.id LIMIT 1)
+FROM stream s WHERE (custom IS NOT NULL OR instr(name, '@'))
+    AND EXISTS (SELECT 1 FROM pattern WHERE name LIKE value OR CAST(custom AS TEXT) LIKE value);
+
 -- name: only_states
 SELECT n.stream, n.source, n.version, n.data, n.metadata
 FROM snapshot n CROSS JOIN stream s ON s.name = n.stream WHERE s.first > 0;
