@@ -200,6 +200,50 @@ def _decisions(store: pyesdb.Store) -> Round:
     return measure
 
 
+@dataclass
+class _Noted:
+    account: str
+
+
+@contextmanager
+def _tagged_store(folder: Path, *, is_served: bool) -> Generator[pyesdb.Store]:
+    types = pyesdb.EventTypes()
+    types.add(_Deposited, name="Deposited", tags=lambda _: ["account:1"])
+    types.add(_Noted, name="Noted", tags=lambda noted: [f"note:{noted.account}"])
+    with ExitStack() as stack:
+        address = stack.enter_context(served.serving(folder)) if is_served else folder / "data"
+        db = stack.enter_context(pyesdb.open(address, types=types))
+        yield db.create_store("bank", durability="os")
+
+
+def _loads(events: int, *, is_selector: bool, is_served: bool) -> Comparison:
+    """Each decision appends to another stream, so that its target keeps its length."""
+    accounts = pyesdb.Decider(initial=int, evolve=lambda total, event: total + event.amount)
+    selector = pyesdb.select.event_type(_Deposited) & pyesdb.select.tags("account:1")
+    target = selector if is_selector else "account-1"
+
+    def decide(total: int) -> pyesdb.Append:
+        if total != events:
+            raise ValueError(f"folded {total} events")
+        return pyesdb.Append("notes", _Noted("1"))
+
+    def prepare(store: pyesdb.Store) -> Round:
+        store.append("account-1", [_Deposited(1) for _ in range(events)])
+
+        def measure(seconds: float) -> float:
+            count, start = 0, time.perf_counter()
+            while time.perf_counter() - start < seconds or not count:
+                store.handle(accounts, target, decide)
+                count += 1
+            return count / (time.perf_counter() - start)
+
+        return measure
+
+    place = "server" if is_served else "embedded"
+    title = f"{place}, handle on a {'selector' if is_selector else 'stream'} of {events} events"
+    return Comparison(title, "commands/s", partial(_tagged_store, is_served=is_served), prepare)
+
+
 def _cpu_us(stores: list[pyesdb.Store]) -> Round:
     turns = cycle(stores)
     for store in stores:
@@ -404,6 +448,14 @@ COMPARISONS = {
     "server-p99": _latency("server, one caller", served.client),
     "server-p99-tasks": _latency("server, 64 tasks", served.client_async),
     "handle": Comparison("embedded, handle", "commands/s", _typed_store, _decisions),
+    **{
+        f"{place}{target}-{events}": _loads(
+            events, is_selector=target == "selector", is_served=bool(place)
+        )
+        for place in ("", "server-")
+        for target in ("stream", "selector")
+        for events in (10, 1000)
+    },
     "server-handle": _served("handle in 200 stores", 200, load="handle"),
     "server-handle-volume": _served(
         "handle in 200 stores, emulated", 200, load="handle", is_on_volume=True
