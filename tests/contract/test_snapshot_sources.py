@@ -201,14 +201,17 @@ def test_registering_an_unused_type_keeps_a_snapshot_valid(db: Any, kept: Any) -
     assert decided(store, ACCOUNT, snapshot_every=1) == 271
 
 
-def test_a_changed_event_class_is_refused_once_events_are_hidden(db: Any, own_store: Any) -> None:
+def test_a_version_vouches_for_a_changed_event_class_once_events_are_hidden(
+    db: Any, own_store: Any
+) -> None:
     decider = Decider(initial=int, evolve=evolve, version=1)
     store = db.store(own_store.id, types=BOTH)
     store.handle(decider, "a", lambda _: [Deposited(3)] * 3, snapshot_every=1)
-    gone(store)
+    store.truncate_stream("a", before_version=3)
+    changed = db.store(own_store.id, types=in_cents(100))
+    assert decided(changed, decider) == 9
     with pytest.raises(IncompleteState, match="go back to that declaration"):
-        decided(db.store(own_store.id, types=in_cents(100)), decider)
-    assert decided(store, decider) == 10
+        decided(changed, Decider(initial=int, evolve=evolve, version=2))
 
 
 def test_an_explicit_version_keeps_snapshots_valid_when_code_changes(

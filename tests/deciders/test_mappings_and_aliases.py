@@ -2,7 +2,7 @@
 
 from collections import ChainMap, OrderedDict, UserDict
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from types import MappingProxyType
 from typing import Annotated, Any, NamedTuple
 
@@ -118,6 +118,22 @@ def test_an_alias_names_the_classes_of_a_state(db: pyesdb.Database, hint: Any, c
     store.handle(accounts, "a", lambda _: [NewEvent("E"), NewEvent("E")], snapshot_every=2)
     store.truncate_stream("a", before_version=2)
     assert store.state(accounts, "a").state == cls(2)
+
+
+def test_a_changed_class_inside_the_alias_of_a_field_outdates_a_snapshot(
+    db: pyesdb.Database,
+) -> None:
+    def release(name: str) -> Decider[Any]:
+        item = make_dataclass("Item", [(name, int, 0)])
+        type Items = list[item]  # type: ignore[valid-type]
+        cart = make_dataclass("Cart", [("items", Items)])
+        return Decider(initial=lambda: cart([]), evolve=lambda *_: cart([item(5)]), version=1)
+
+    store = db.store()
+    store.append("a", NewEvent("E"))
+    for name in "cents", "amount":
+        state = store.handle(release(name), "a", lambda _: None, snapshot_every=1).state
+        assert vars(state.items[0]) == {name: 5}
 
 
 @pytest.mark.parametrize("alias", ALIASES, ids=str)

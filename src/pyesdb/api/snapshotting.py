@@ -77,7 +77,7 @@ class SnapshotWriter[S]:
     def check_storable(self, fold: Fold[S]) -> None:
         """Raise before the append if a limit will hide events that no snapshot could cover."""
         count = fold.loaded_count + fold.stored_count
-        if fold.has_limit and (fold.snapshot is None or count >= self._interval):
+        if fold.has_limit and (fold.snapshot is None or self._is_due(fold, count)):
             try:
                 self._codec.encode(fold.state)
             except UnstorableState as error:
@@ -94,8 +94,7 @@ class SnapshotWriter[S]:
         if part is None or part.version is None:
             return
         last_snapshot = fold.base if fold.source == self._codec.source else -1
-        uncovered = part.version - last_snapshot
-        is_due = uncovered >= self._interval or fold.is_at_max_count(uncovered)
+        is_due = self._is_due(fold, part.version - last_snapshot)
         if not (is_due or self._had_long_load):
             return
         if fold.stored_count != part.count:  # a scavenge removed events, so the state is incomplete
@@ -107,6 +106,9 @@ class SnapshotWriter[S]:
                 await self._record(fold, part.version)
         except Exception as error:  # noqa: BLE001  (the command has succeeded in any case)
             self._log_failure(f"for the stream of the event at position {part.position}", error)
+
+    def _is_due(self, fold: Fold[S], uncovered: int) -> bool:
+        return uncovered >= self._interval or fold.is_at_max_count(uncovered)
 
     def _log_failure(self, occasion: str, error: Exception) -> None:
         """Most errors are logged by class, because their text may have personal data."""

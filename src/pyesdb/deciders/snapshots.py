@@ -4,10 +4,11 @@ Invariants: a snapshot is used only if the same decider would compute the same s
 current `evolve`, initial state and event types. A state that differs when it is read back is not
 stored. So the source of a snapshot has the decider's name and a digest of everything that
 determines the state, and each state is read back before it is stored. With `version=`, the
-program vouches for its code instead.
+program vouches for its code instead, and for a changed class if events are hidden.
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from types import FunctionType
 from typing import Any, Protocol, Union, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -24,6 +25,7 @@ from pyesdb.model.fingerprints import (
 )
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import is_array
+from pyesdb.model.formats.ignored_fields import find_ignored_fields
 from pyesdb.model.results import Snapshot
 
 _NAME_MAX = 120
@@ -69,19 +71,20 @@ class SnapshotCodec[S]:
         self._kinds = _find_state_classes(initial_state, evolve, split_union)
         function = unwrap_function(evolve)
         name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
+        self._has_own_name = _has_own_name(evolve)
         self._changes = ChangeCheck(initial_state)
         self._check_initial_state(initial_state)
         code = version is None
         inputs = describe_value(evolve)
         initial_text = self._encode_initial_state(initial_state, initial())
-        parts = [*_describe_kinds(self._kinds, code=code), initial_text]
+        parts = [*_describe_kinds(self._kinds, code=code, aliases=True), initial_text]
         if code:
             classes = [get_origin(kind) or kind for kind in self._kinds.values()]
             parts.append(describe_code(evolve, *classes))
         self._base_digest = digest(inputs, *parts)
         if not code:  # 0.7.0 did not see the classes inside an alias
             kinds = _find_state_classes(initial_state, evolve, _split_without_aliases)
-            parts = [*_describe_kinds(kinds, code=False), initial_text]
+            parts = [*_describe_kinds(kinds), initial_text]
         previous_inputs = inputs, inputs.replace(*_UNION_NAMES)
         self._previous_base_digests = [digest(text, *parts) for text in previous_inputs]
         self._shapes: Mapping[str, str] = {} if types is None else types.shapes(code=code)
@@ -114,6 +117,7 @@ class SnapshotCodec[S]:
         names = sorted(types)
         made_by = self._compute_digest(self._base_digest, names)
         metadata: dict[str, object] = {"types": names, "made_by": made_by}
+        metadata["own_name"] = self._has_own_name  # the machine reads this field
         if first_version:
             metadata["first_version"] = first_version
         return metadata
@@ -148,8 +152,17 @@ class SnapshotCodec[S]:
         return snapshot.source.rpartition("/")[0] == self.prefix
 
     def may_adopt(self, snapshot: Snapshot) -> bool:
-        """Return True if this is the first version of the snapshot's decider."""
-        return self.version == 1 and self.is_unversioned(snapshot)
+        """Return True if the decider's version vouches for a snapshot that does not fit."""
+        if self.version == 1 and self.is_unversioned(snapshot):
+            return True
+        if self.version is None or not self.has_same_version(snapshot):
+            return False
+        if not self._has_own_name or snapshot.metadata.get("own_name") is False:
+            return False  # another decider may have stored it
+        try:
+            return not find_ignored_fields(snapshot.data, lambda data: _to_data(self.decode(data)))
+        except RequestError, msgspec.DecodeError:
+            return False
 
     # -- states and their data
 
@@ -210,12 +223,23 @@ def get_first_version(snapshot: Snapshot) -> int:
     return first_version if isinstance(first_version, int) else 0
 
 
+def _has_own_name(evolve: object) -> bool:
+    """Return False for a lambda, closure, partial or bound method: such deciders share names."""
+    function = unwrap_function(evolve)
+    if not isinstance(function, FunctionType) or function.__name__ == "<lambda>":
+        return False
+    if function.__globals__.get(function.__name__) is evolve:  # it may have decorators
+        return True
+    inputs = function.__closure__, function.__defaults__, function.__kwdefaults__
+    return function is evolve and not any(inputs)
+
+
 def _to_data(state: object) -> dict[str, object]:
     return {"kind": type(state).__name__, "state": state}
 
 
-def _describe_kinds(kinds: Mapping[str, object], *, code: bool) -> list[str]:
-    return [f"{name} {describe_shape(kinds[name], code=code)}" for name in sorted(kinds)]
+def _describe_kinds(kinds: Mapping[str, object], **options: bool) -> list[str]:
+    return [f"{name} {describe_shape(kinds[name], (), **options)}" for name in sorted(kinds)]
 
 
 def _split_without_aliases(hint: object) -> Iterable[object]:

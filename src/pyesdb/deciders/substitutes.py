@@ -12,10 +12,8 @@ _GO_BACK = (
     "Their snapshot was stored with another version, state class or event class. To use it, go "
     "back to that declaration."
 )
-_COPY = (
-    "If only the version of Python or of a library has changed, copy the snapshot to the source "
-    "{!r} with record_snapshot."
-)
+_COPY = "If its state is still right, copy the snapshot to the source {!r} with record_snapshot."
+_RENAMED = "The source {!r} has their snapshot. If evolve was renamed or moved, undo that."
 _KEEP_READABLE = (
     "Their snapshot was stored without a version, and does not decode as this decider's state. "
     "Make the state's class accept the snapshot's fields."
@@ -29,19 +27,16 @@ class Substitutes[S]:
         self, codec: SnapshotCodec[S], snapshots: list[Snapshot], first_version: int
     ) -> None:
         self._codec = codec
-        self._snapshots = [
-            snapshot
-            for snapshot in snapshots
-            if snapshot.version + 1 >= first_version and codec.is_namesake(snapshot)
-        ]
-        self._snapshots.sort(key=_rank, reverse=True)
+        covering = [snapshot for snapshot in snapshots if snapshot.version + 1 >= first_version]
+        self._covering = sorted(covering, key=_rank, reverse=True)
+        self._snapshots = list(filter(codec.is_namesake, self._covering))
 
     def find_fitting(self) -> Snapshot | None:
         """Return a snapshot that holds the state that the decider would compute now."""
         return next(filter(self._codec.fits, self._snapshots), None)
 
     def find_adoptable(self) -> Snapshot | None:
-        """Return the newest snapshot without a version, if the decider may use it."""
+        """Return the newest snapshot that the decider's version vouches for, if it decodes."""
         snapshot = next(filter(self._codec.may_adopt, self._snapshots), None)
         return snapshot if snapshot is not None and self._can_decode(snapshot) else None
 
@@ -52,7 +47,12 @@ class Substitutes[S]:
             return _ADOPT if codec.version is None else _KEEP_READABLE
         if any(map(codec.has_same_version, self._snapshots)):
             return f"{_GO_BACK} {_COPY.format(codec.source)}"
-        return _GO_BACK if self._snapshots else ""
+        if self._snapshots:
+            return _GO_BACK
+        for snapshot in self._covering:
+            if "made_by" in snapshot.metadata and self._can_decode(snapshot):
+                return f"{_RENAMED.format(snapshot.source)} {_COPY.format(codec.source)}"
+        return ""
 
     def _can_decode(self, snapshot: Snapshot) -> bool:
         try:

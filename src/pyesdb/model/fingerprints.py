@@ -16,12 +16,22 @@ from enum import Enum
 from functools import lru_cache, partial, singledispatchmethod
 from hashlib import blake2b
 from types import CodeType, FunctionType, LazyImportType, MethodType, ModuleType
-from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Literal,
+    TypeAliasType,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+    get_type_hints,
+)  # fmt: skip
 from uuid import UUID
 
 import msgspec
 
-from pyesdb.model.event_classes import kind_of, name_of
+from pyesdb.model.event_classes import kind_of, name_of, split_union
 from pyesdb.model.module_sources import describe_modules, is_library
 
 _SCALARS = (str, bytes, int, float, complex, Decimal, date, time, timedelta, UUID)
@@ -295,20 +305,28 @@ def _iter_global_names(code: CodeType) -> Iterator[str]:
 # --- shapes of classes
 
 
-def describe_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = False) -> str:
+def describe_shape(
+    hint: object, within: tuple[object, ...] = (), *, code: bool = False, aliases: bool = False
+) -> str:
     """Describe a type by the names, types and defaults of the fields in its JSON.
 
     With `code`, also describe the functions that set the values of a new object, for their inputs.
+    With `aliases`, describe the value of a `type` alias instead of its name.
     """
+    describe = partial(describe_shape, code=code, aliases=aliases)
     origin, parts = get_origin(hint), get_args(hint)
+    alias = origin or hint
+    if aliases and isinstance(alias, TypeAliasType) and alias not in within:
+        with suppress(NameError):
+            return " | ".join(sorted(describe(m, (*within, alias)) for m in split_union(hint)))
     if origin is Annotated:
-        return describe_shape(parts[0], within, code=code)
+        return describe(parts[0], within)
     if origin is Literal:
         return f"Literal{sorted(map(repr, parts))}"
     if origin is Union:
-        return " | ".join(sorted({describe_shape(part, within, code=code) for part in parts}))
+        return " | ".join(sorted({describe(part, within) for part in parts}))
     if origin is not None:
-        inner = ", ".join(describe_shape(part, within, code=code) for part in parts)
+        inner = ", ".join(describe(part, within) for part in parts)
         return f"{describe_shape(origin, within)}[{inner}]"
     if not isinstance(hint, type):
         return "None" if hint is None else str(hint)
@@ -322,7 +340,7 @@ def describe_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = 
         return cls.__qualname__
     hints = _resolve_hints(cls)
     descriptions = [
-        f"{json_name}: {describe_shape(hints.get(name, name), (*within, cls), code=code)}{default}"
+        f"{json_name}: {describe(hints.get(name, name), (*within, cls))}{default}"
         for name, json_name, default in fields
     ]
     if code:

@@ -15,9 +15,9 @@ from pyesdb.model.event_classes import kind_of, name_of
 from pyesdb.model.events import NewEvent, Origin, RecordedEvent, raw_metadata, to_recorded
 from pyesdb.model.fingerprints import describe_code, describe_shape, describe_value, digest
 from pyesdb.model.formats import encoding
+from pyesdb.model.formats.ignored_fields import find_ignored_fields
 from pyesdb.model.formats.pydantic_models import build_decoder, supports_by_name
 from pyesdb.types.comparing import find_difference
-from pyesdb.types.ignored_fields import find_ignored_fields
 from pyesdb.types.mirrors import build_mirrors
 from pyesdb.types.renamed_fields import RenamedField, check_fields
 from pyesdb.types.upcasting import Upcaster, upcast_data

@@ -12,8 +12,8 @@ import msgspec
 from msgspec import inspect as mi
 
 from pyesdb.model.formats.encoding import JsonDict, is_array, is_object
+from pyesdb.model.formats.ignored_fields import find_ignored_fields
 from pyesdb.model.formats.pydantic_models import is_model
-from pyesdb.types.ignored_fields import find_ignored_fields
 from pyesdb.types.mirrors import Layout, get_layout, is_root_model
 
 _ANY_KIND = "text", "number", "flag"

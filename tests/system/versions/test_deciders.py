@@ -75,3 +75,40 @@ def test_a_deletion_conflicts_with_a_decision_between_releases(
     client(COUNTER + DELETE_WHILE_DECIDING)
     assert client("book('s', 2)") == 2
     assert client("db.store().handle(counter, 's', decide).state, states") == (1, [2, 0])
+
+
+STATES = """
+import dataclasses
+
+@dataclasses.dataclass
+class Empty:
+    pass
+
+type State = Empty | dict[str, int]
+
+def counting():
+    step = 1
+    def evolve(state, event) -> HINT:
+        return {"count": state["count"] + step}
+    return evolve
+
+counter = pyesdb.Decider(initial=lambda: {"count": 0}, evolve=counting(), version=2)
+
+def book():
+    event = pyesdb.NewEvent("E")
+    return db.store().handle(counter, "s", lambda _: event, snapshot_every=1).state["count"]
+"""
+
+
+@pytest.mark.parametrize("hint", ["dict[str, int]", "Empty | dict", "State", "State | None"])
+def test_a_snapshot_of_the_release_with_a_version_stays_valid(
+    start: Start, tmp_path: Path, hint: str
+) -> None:
+    """The decider is a closure, so it adopts nothing: the snapshot must fit."""
+    for count, version in enumerate([LATEST, "today"], 1):
+        process = start(version)
+        process(STATES.replace("HINT", hint))
+        process(f"db = open({str(tmp_path / 'data')!r})")
+        assert process("book()") == count
+        process(f"db.store().truncate_stream('s', before_version={count}) and None")
+        process("db.close()")

@@ -10,6 +10,11 @@ from pyesdb.model.commands import DeleteSnapshot, RecordSnapshot
 
 SKIPS_DELETED_STATES_SINCE = 6
 """The first machine version that skips a decider's snapshot from before its stream's deletion."""
+PRUNES_SNAPSHOTS_SINCE = 8
+"""The first machine version that deletes the snapshots that a decider no longer needs."""
+_KEPT_UNDER_MAX_AGE = 2
+_OWN_NAME = b'"own_name":true'
+"""In a snapshot's metadata: no other decider has the name with which its source begins."""
 
 
 def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
@@ -34,11 +39,47 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
         if rows[0][:3] == content:
             return Done(rows[0][3])
         return refuse("snapshot_conflict", **_key_fields(command))
+    keep = tx.settings.snapshots_keep
+    if command.loaded_at and tx.meta["machine"] >= PRUNES_SNAPSHOTS_SINCE:
+        if stream.max_age is not None or tx.settings.max_age is not None:
+            keep = min(keep or _KEPT_UNDER_MAX_AGE, _KEPT_UNDER_MAX_AGE)  # each command stores one
+        elif _OWN_NAME in command.metadata and _keeps_all_events(tx, stream):
+            _drop_old_sources(tx, command)
     tx.run("add_snapshot", command.source, command.stream, command.version, tx.now, *content)
-    if tx.settings.snapshots_keep:
-        keep = tx.settings.snapshots_keep - 1
-        tx.run("trim_snapshots", command.stream, command.source, keep)
+    if keep:
+        tx.run("trim_snapshots", command.stream, command.source, keep - 1)
     return Done(tx.now)
+
+
+def _keeps_all_events(tx: Tx, stream: Stream) -> bool:
+    """Whether a stream without a `max_age` needs no snapshot as the record of hidden events."""
+    if stream.max_count is not None or tx.settings.max_count is not None:
+        return False
+    if not stream.first:
+        return True
+    hiding = find_last_hiding(tx, stream)
+    return hiding is not None and bool(hiding.deleted) and hiding.until == stream.first
+
+
+def _drop_old_sources(tx: Tx, command: RecordSnapshot) -> None:
+    """Before a source's first snapshot, delete its decider's sources except the last used one.
+
+    The previous release may still run, or come back.
+    """
+    if (command.source,) in tx.all("snapshot_sources_since", command.stream, 0):
+        return
+    name = _get_decider_name(command.source)
+    newest: dict[str, tuple[int, int]] = {}
+    for source, version, created in tx.all("snapshots_since", command.stream, 0):
+        if _get_decider_name(source) == name:
+            newest[source] = created, version
+    for source in sorted(newest, key=newest.__getitem__)[:-1]:
+        tx.all("drop_snapshots", command.stream, source)
+
+
+def _get_decider_name(source: str) -> str:
+    """A decider's source is `NAME/DIGEST` or `NAME@VERSION/DIGEST`."""
+    return source.rpartition("/")[0].partition("@")[0]
 
 
 def _precedes_deletion(tx: Tx, stream: Stream, command: RecordSnapshot) -> bool:

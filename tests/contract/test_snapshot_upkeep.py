@@ -1,0 +1,221 @@
+"""Which snapshots a decider adopts after a deploy, and which ones the store keeps."""
+
+import re
+from dataclasses import dataclass, field, make_dataclass
+from functools import partial, singledispatch
+from typing import Any
+
+import pytest
+
+from pyesdb import Decider, EventTypes, IncompleteState, NewEvent
+
+
+def evolve(balance: int, event: Any) -> int:
+    return balance + event.amount
+
+
+@singledispatch
+def decorated(balance: int, event: Any) -> int:
+    return balance + event.amount
+
+
+def enclosing(rate: int) -> Any:
+    def evolve(balance: int, event: Any) -> int:
+        return balance + event.amount * rate
+
+    return evolve
+
+
+@dataclass
+class Rules:
+    def evolve(self, balance: int, event: Any) -> int:
+        return balance + event.amount
+
+
+SHARED_NAMES = {
+    "lambda": lambda balance, event: balance + event.amount,
+    "closure": enclosing(1),
+    "partial": partial(evolve),
+    "method": Rules().evolve,
+}
+
+
+def release(db: Any, store: Any, *optional: str) -> Any:
+    """Return a handle whose event class has these optional fields."""
+    fields = [(name, str, field(default="")) for name in optional]
+    types = EventTypes()
+    types.add(make_dataclass("Deposited", [("amount", int), *fields], module=__name__))
+    return db.store(store.id, types=types)
+
+
+def deposit(store: Any, decider: Decider[Any], interval: int | None = 1) -> Any:
+    event = NewEvent("Deposited", {"amount": 10})
+    return store.handle(decider, "a", lambda _: event, snapshot_every=interval).state
+
+
+def account(function: Any = evolve, **options: Any) -> Decider[Any]:
+    return Decider(**{"initial": int, "evolve": function, "version": 2, **options})
+
+
+def hide_all(store: Any) -> None:
+    store.truncate_stream("a", before_version=store.version("a") + 1)
+
+
+def list_versions(store: Any) -> list[int]:
+    return sorted(snapshot.version for snapshot in store.list_snapshots(stream="a"))
+
+
+# --- adoption
+
+
+@pytest.mark.parametrize("function", [evolve, decorated])
+@pytest.mark.parametrize(("before", "after"), [((), ("note",)), (("note",), ())])
+def test_an_optional_field_does_not_lock_a_truncated_stream(
+    db: Any, own_store: Any, function: Any, before: tuple[str, ...], after: tuple[str, ...]
+) -> None:
+    releases = release(db, own_store, *before), release(db, own_store, *after)
+    for number in range(4):  # both run side by side
+        assert deposit(releases[number % 2], account(function)) == 10 * (number + 1)
+        hide_all(own_store)
+    with pytest.raises(IncompleteState):
+        own_store.state(account(function, version=3), "a")
+
+
+@pytest.mark.parametrize("kind", SHARED_NAMES)
+def test_a_decider_with_a_shared_name_needs_a_copy(db: Any, own_store: Any, kind: str) -> None:
+    decider = account(SHARED_NAMES[kind])
+    deposit(release(db, own_store), decider)
+    hide_all(own_store)
+    store = release(db, own_store, "note")
+    with pytest.raises(IncompleteState) as caught:
+        deposit(store, decider)
+    copy_as_advised(own_store, caught.value)
+    assert deposit(store, decider) == 20
+
+
+def copy_as_advised(store: Any, error: IncompleteState) -> None:
+    [source] = re.findall(r"copy the snapshot to the source '(.*?)'", str(error))
+    [old] = store.list_snapshots(stream="a")
+    store.record_snapshot(source, "a", old.version, old.json(), old.metadata)
+
+
+def test_a_function_does_not_adopt_the_snapshot_of_its_partial(db: Any, own_store: Any) -> None:
+    store = release(db, own_store)
+    deposit(store, account(partial(evolve)))
+    hide_all(own_store)
+    with pytest.raises(IncompleteState):
+        deposit(store, account())
+
+
+def add(state: Any, event: Any) -> Any:
+    state.balance += event.amount
+    return state
+
+
+def with_fields(*names: str) -> Decider[Any]:
+    fields = [(name, int, field(default=0)) for name in names]
+    return account(add, initial=make_dataclass("Account", fields, module=__name__))
+
+
+def test_a_state_may_gain_a_field_but_not_lose_one(db: Any, own_store: Any) -> None:
+    store = release(db, own_store)
+    deposit(store, with_fields("balance", "limit"))
+    hide_all(own_store)
+    for names in ["balance"], ["balance", "maximum"]:
+        with pytest.raises(IncompleteState, match="go back to that declaration"):
+            deposit(store, with_fields(*names))
+    assert deposit(store, with_fields("balance", "limit", "fees")).balance == 20
+
+
+# --- max_age
+
+
+@pytest.mark.parametrize("other", [{}, {"max_count": 100}, {"snapshots_keep": 5}], ids=str)
+@pytest.mark.parametrize("level", ["store", "stream"])
+def test_max_age_loses_no_state_of_a_quiet_stream(
+    clock: Any, db: Any, level: str, other: dict[str, int]
+) -> None:
+    bank = db.create_store("bank", **other, **({"max_age": 60} if level == "store" else {}))
+    if level == "stream":
+        bank.set_stream_metadata("a", max_age=60, missing_ok=True)
+    store = release(db, bank)
+    for _ in range(4):
+        deposit(store, account(), interval=10)
+    assert list_versions(bank) == [2, 3]
+    clock.move(hours=1)
+    bank.scavenge()
+    assert deposit(store, account(), interval=10) == 50
+
+
+@pytest.mark.parametrize(("interval", "complete"), [(None, True), (10, False)])
+def test_max_age_keeps_no_data_in_a_snapshot_that_nobody_needs(
+    db: Any, interval: int | None, complete: bool
+) -> None:
+    store = release(db, db.create_store("bank", max_age=3600))
+    deposit(store, account(complete=complete), interval)
+    assert list_versions(store) == []
+
+
+def test_max_age_does_not_trim_the_snapshots_of_record_snapshot(db: Any) -> None:
+    store = db.create_store("bank", max_age=3600)
+    for version in range(3):
+        store.append("a", NewEvent("E"))
+        store.record_snapshot("by-hand", "a", version, {})
+    assert list_versions(store) == [0, 1, 2]
+
+
+# --- sources of earlier deploys
+
+
+def deploy_four_times(db: Any, store: Any, function: Any = evolve) -> None:
+    for version in 9, 10, 1, 2:  # the order of the sources' names is another one
+        deposit(release(db, store), account(function, version=version))
+
+
+@pytest.mark.parametrize("was_deleted", [False, True])
+def test_only_the_sources_of_the_last_two_deploys_stay(
+    db: Any, own_store: Any, was_deleted: bool
+) -> None:
+    store = release(db, own_store)
+    if was_deleted:
+        deposit(store, account())
+        own_store.delete_stream("a")
+    deposit(store, account(version=None))
+    deposit(store, account(decorated))
+    own_store.record_snapshot(f"{__name__}.evolve_fees/1", "a", 1, {})
+    deploy_four_times(db, own_store)
+    names = {kept.source.partition("/")[0] for kept in own_store.list_snapshots(stream="a")}
+    assert names == {
+        f"{__name__}.{name}" for name in ("evolve@1", "evolve@2", "decorated@2", "evolve_fees")
+    }
+
+
+@pytest.mark.parametrize("kind", SHARED_NAMES)
+def test_a_decider_with_a_shared_name_deletes_no_source(db: Any, own_store: Any, kind: str) -> None:
+    deploy_four_times(db, own_store, SHARED_NAMES[kind])
+    assert len({kept.source for kept in own_store.list_snapshots(stream="a")}) == 4
+
+
+@pytest.mark.parametrize("limit", [{"max_count": 99}, {"max_age": 3600}], ids=["count", "age"])
+@pytest.mark.parametrize("level", ["store", "stream"])
+def test_a_stream_with_a_limit_keeps_all_sources(
+    db: Any, level: str, limit: dict[str, int]
+) -> None:
+    store = db.create_store("bank", **(limit if level == "store" else {}))
+    if level == "stream":
+        store.set_stream_metadata("a", missing_ok=True, **limit)
+    deploy_four_times(db, store)
+    assert list_versions(store) == [0, 1, 2, 3]
+
+
+def test_a_truncation_during_the_decision_keeps_all_sources(db: Any, own_store: Any) -> None:
+    store = release(db, own_store)
+    for version in 1, 2:
+        deposit(store, account(version=version))
+
+    def decide(_: int) -> NewEvent:
+        own_store.truncate_stream("a", before_version=1)
+        return NewEvent("Deposited", {"amount": 10})
+
+    store.handle(account(version=3), "a", decide, snapshot_every=1)
+    assert list_versions(own_store) == [0, 1, 2]
