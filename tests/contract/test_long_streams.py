@@ -208,7 +208,8 @@ def test_a_retention_limit_postpones_the_snapshot_of_a_long_load(
     with pytest.raises(ZeroDivisionError):
         book(ledger, lambda _: 1 / 0)
     assert ledger.list_snapshots() == []
-    assert [book(ledger)[0], book(ledger)] == [101, (102, 1)]
+    folds = 2 if limit == "max_age" else 1  # once more for the snapshot of each command
+    assert [book(ledger)[0], book(ledger)] == [101, (102, folds)]
 
 
 COUNTER = Decider(initial=int, evolve=lambda state, _: state + 1, version=1, complete=True)
