@@ -5,6 +5,7 @@ import uuid
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -561,3 +562,36 @@ def test_an_excused_address_hides_no_later_one(db: Any, shared: str) -> None:
     store.append("a", NewEvent("Noted", {"about": "c1", "to": MAIL}))
     with pytest.raises(pyesdb.RequestError, match="position 8"):
         store.erase_person(**ADA, fields=FIELDS)
+
+
+# -- interruptions
+
+CALLS: dict[str, Any] = {
+    "erase_person": lambda shop: shop.erase_person(**ADA),
+    "scavenge": lambda shop: shop.scavenge(rewrite=True),
+    "redact": lambda shop: shop.redact(2, data={"customer.email": ""}, reason="asked"),
+}
+
+
+@patches_the_node
+@pytest.mark.parametrize("kind", [pyesdb.DiskFull, pyesdb.DeadlineExceeded])
+@pytest.mark.parametrize(
+    ("call", "step"),
+    [
+        ("erase_person", "pyesdb.engine.sqlite.compacting.Compactor.rewrite"),
+        ("erase_person", "pyesdb.engine.node.redaction.RedactionPlan.run"),
+        ("scavenge", "pyesdb.engine.sqlite.compacting.Compactor.rewrite"),
+        ("redact", "pyesdb.engine.node.redaction.RedactionPlan.run"),
+    ],
+)
+def test_an_interrupted_call_does_not_say_that_nothing_was_stored(
+    db: Any, monkeypatch: pytest.MonkeyPatch, call: str, step: str, kind: type[Exception]
+) -> None:
+    shop = open_shop(db, allow_redaction=True)
+    shop.delete_stream("customer-c2")
+    with monkeypatch.context() as patch:
+        patch.setattr(step, Mock(side_effect=kind()))
+        with pytest.raises(kind, match="already be gone, but their bytes remain") as caught:
+            CALLS[call](shop)
+    assert "nothing was" not in str(caught.value).lower()
+    CALLS[call](shop)
