@@ -156,6 +156,38 @@ def test_an_unknown_person_is_not_found(shop: Any) -> None:
             shop.erase_person("c 1", streams=["customer-c 1"], reason="asked")
 
 
+@pytest.mark.parametrize("has_classes", [False, True])
+@pytest.mark.parametrize("loss", ["set-back", "restore", "scavenge"])
+def test_a_person_whom_only_a_backup_has_is_erased_from_its_restore(
+    db: Any, shop: Any, tmp_path: Path, loss: str, has_classes: bool
+) -> None:
+    db.backup_store("shop", tmp_path / "without")
+    shop.append("invoice-c3", Issued(Customer("c3", "cy@example.org")))
+    db.backup_store("shop", tmp_path / "with")
+    if loss == "scavenge":
+        shop.delete_stream("invoice-c3")
+        shop.scavenge()
+    else:
+        if loss == "restore":
+            db.remove_store("shop")
+        db.restore_backup(tmp_path / "without", replace=loss == "set-back")
+    types = pyesdb.EventTypes()
+    types.add(Issued, **EMAIL)
+    store = db.store("shop", types=types if has_classes else None)
+    arguments = {"fields": [] if has_classes else FIELDS, "reason": "asked"}
+    with pytest.raises(pyesdb.NotFound, match="would be recorded"):
+        store.erase_person("c3", **arguments, dry_run=True)
+    with pytest.raises(pyesdb.NotFound, match="restores will repeat it"):
+        store.erase_person("c3", **arguments)
+    restored = texts(db.restore_backup(tmp_path / "with", replace=True))
+    assert ("cy@" in restored, restored.count(MARKER)) == (False, 2)
+
+
+def test_a_seeded_store_records_no_unknown_person(db: Any, shop: Any) -> None:
+    with pytest.raises(pyesdb.NotFound, match="Nothing was changed"):
+        db.copy_store("shop", "seeded").erase_person("c3", fields=FIELDS, reason="asked")
+
+
 def test_a_misspelled_path_of_the_id_is_refused(shop: Any) -> None:
     fields = [{"type": "Issued", **EMAIL, "person": "customer.key"}]
     with pytest.raises(pyesdb.RequestError, match="position 2 has the person's id"):

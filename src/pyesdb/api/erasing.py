@@ -17,7 +17,7 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import Audit, DescribeStore, ErasePerson, ExplainOtherCopies
 from pyesdb.model.checks import check_bool
 from pyesdb.model.continuous_backup import ERASURES, ErasureCounts
-from pyesdb.model.errors import PyesdbError, RequestError
+from pyesdb.model.errors import NotFound, PyesdbError, RequestError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import check_target
 from pyesdb.model.redaction import PersonalFields, build_personal_fields
@@ -25,6 +25,8 @@ from pyesdb.model.results import PersonErased
 from pyesdb.runtime.concurrency.blocking import result_of
 
 _KEYS = {"type", "person", "personal"}
+Run = Callable[[ErasePerson, OnProgress | None], PersonErased | Awaitable[PersonErased]]
+Read = Callable[[q.EventsAt], list[RecordedEvent] | Awaitable[list[RecordedEvent]]]
 
 
 def build_job(
@@ -67,23 +69,28 @@ async def erase_person(
     database: Backend,
     store_id: str,
     job: ErasePerson,
-    run: Callable[[ErasePerson, OnProgress | None], PersonErased | Awaitable[PersonErased]],
-    read: Callable[[q.EventsAt], list[RecordedEvent] | Awaitable[list[RecordedEvent]]],
+    run: Run,
+    read: Read,
     on_progress: OnProgress | None,
 ) -> PersonErased:
     """Check that the classes can read the new values, run the job, and name the other copies."""
     copies = await result_of(database.administer(ExplainOtherCopies(store_id, is_purge=False)))
     if any(entry.version for entry in job.fields):  # these fields come from classes
-        preview = replace(job, dry_run=True, elsewhere_ok=True)  # only the job searches all events
-        plan = await result_of(run(preview, None))
-        for position in plan.positions:
-            for event in await result_of(read(q.EventsAt([position]))):
-                fields = people.select_person(job.fields, event, job.person)
-                requests.check_still_readable(event, people.merge_replacements(fields))
+        with suppress(NotFound):  # the job decides whether it records the erasure
+            await _check_classes(job, run, read)
     result = await result_of(run(job, on_progress))
     if not job.dry_run:
         warn(copies)
     return replace(result, copies=(*result.copies, *copies))
+
+
+async def _check_classes(job: ErasePerson, run: Run, read: Read) -> None:
+    preview = replace(job, dry_run=True, elsewhere_ok=True)  # only the job searches all events
+    plan = await result_of(run(preview, None))
+    for position in plan.positions:
+        for event in await result_of(read(q.EventsAt([position]))):
+            fields = people.select_person(job.fields, event, job.person)
+            requests.check_still_readable(event, people.merge_replacements(fields))
 
 
 async def count_erasures(database: Backend, store_id: str) -> ErasureCounts:

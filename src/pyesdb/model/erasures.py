@@ -9,6 +9,8 @@ from pyesdb.model.selectors import Selector
 
 ERASURES_SINCE = 7
 """The first machine version that records erasures."""
+RECORDABLE = "is_recordable"
+"""A field of a dry run's `NotFound`: the erasure should still run, for the sake of backups."""
 ANY_TYPE = b""
 """Instead of a type's digest: the entry concerns every type."""
 

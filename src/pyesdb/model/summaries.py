@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator
 
+from pyesdb.model.erasures import RECORDABLE
+from pyesdb.model.errors import NotFound
 from pyesdb.model.results import PersonErased, RecoveryResult, RedactionResult
 from pyesdb.model.wording import plural, printable
 
@@ -58,6 +60,13 @@ def describe_erasure(result: PersonErased, *, dry_run: bool) -> list[str]:
         shown = " ".join(map(str, result.positions[:_PREVIEW_POSITIONS]))
         lines.append(f"Positions to redact: {shown}{rest}")
     return lines
+
+
+def describe_unknown_person(error: NotFound) -> list[str]:
+    """Describe a dry run that has found nothing. Raises the error if no backup needs a record."""
+    if not getattr(error, RECORDABLE, False):
+        raise error
+    return [str(error)]
 
 
 def format_preview(result: RedactionResult) -> Iterator[str]:

@@ -53,3 +53,16 @@ def test_only_the_previewed_person_is_erased(admin: Browser, store: pyesdb.Store
     assert page.one("#message").text.startswith("The person is erased")
     assert [event.json()["name"] for event in store.read_all(hidden=True)] == ["", ""]
     assert "ticket 8" in admin.get(f"/stores/{store.id}/audit").text
+
+
+def test_a_person_whose_events_were_scavenged_is_recorded_after_a_preview(
+    admin: Browser, store: pyesdb.Store
+) -> None:
+    store.append("a", NewEvent("Named", {"id": 7, "name": "Ada"}))
+    store.delete_stream("a")
+    store.scavenge()
+    fields = '[{"type": "Named", "person": "id", "personal": {"name": ""}}]'
+    page = admin.act(f"/stores/{store.id}/erase-person", person="7", fields=fields, reason="asked")
+    assert "would be recorded" in page.one("#consequence").text
+    page = admin.submit(page, confirmed=page.one("#confirmed")["value"])
+    assert "restores will repeat it" in page.text

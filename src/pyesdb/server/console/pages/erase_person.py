@@ -4,9 +4,9 @@ from functools import partial
 
 import msgspec
 
-from pyesdb.model.errors import RequestError
+from pyesdb.model.errors import NotFound, RequestError
 from pyesdb.model.formats.json_text import explain_malformed
-from pyesdb.model.summaries import describe_erasure
+from pyesdb.model.summaries import describe_erasure, describe_unknown_person
 from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, action
 from pyesdb.server.console.terms import CHECKBOXES
@@ -50,7 +50,10 @@ async def erase_person(visit: Visit) -> ActionForm:
                 elsewhere_ok=bool(form.text("elsewhere_ok")),
                 on_progress=report,
             )
-            consequence, *details = describe_erasure(await run(dry_run=True), dry_run=True)
+            try:
+                consequence, *details = describe_erasure(await run(dry_run=True), dry_run=True)
+            except NotFound as error:
+                consequence, *details = describe_unknown_person(error)
             inputs = [form.text(field.name) for field in _FIELDS]
             form.confirm(consequence, "\n".join(details), inputs)
             result = await run()
