@@ -17,8 +17,10 @@ from pyesdb.engine.machine import apply
 from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.calls.validation import admit
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.events import Record
 from pyesdb.model.selectors import Clause
+from pyesdb.model.ticks import ScheduledTick, replace_tick, to_series
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import START, Lab, event, events
 from tests.support.machine.replay import NODE
@@ -67,6 +69,7 @@ def samples() -> list[c.Command]:
         c.with_digest(c.Tick, ID, 1),
         c.with_digest(c.Unpark, ID, "sub", True, (1, 2), 0, 10),
         c.with_digest(c.Barrier, ID),
+        replace_tick("$schedule:sub", -1, 1, ScheduledTick(to_datetime(START), to_series("sub"))),
     ]
     return [msgspec.structs.replace(command, expires=EXPIRES) for command in made]
 

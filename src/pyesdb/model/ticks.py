@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from pyesdb.model import commands as c
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.names import SCHEDULE_PREFIX
 
 REGULAR = "$TickTime"
 EXTRA = "$TickOnce"
@@ -65,6 +66,16 @@ def append_tick(stream: str, expected: int, tick: ScheduledTick) -> c.AppendEven
     return c.append_events(uuid7_bytes(), [_to_part(stream, expected, tick, uuid7_bytes())])
 
 
+def replace_tick(stream: str, expected: int, position: int, *ticks: ScheduledTick) -> c.ReplaceTick:
+    """Build the command that settles the tick at `position`, and appends `ticks`."""
+    parts = [
+        _to_part(stream, version, tick, uuid7_bytes())
+        for version, tick in enumerate(ticks, expected)
+    ]
+    append = c.append_events(uuid7_bytes(), parts, many=True)
+    return c.ReplaceTick(append.id, append.digest, 0, append.appends, many=True, position=position)
+
+
 def decode_tick(data: bytes, kind: str = REGULAR) -> ScheduledTick:
     """Decode the data and the type of an event. Raises InvalidEvent."""
     try:
@@ -75,6 +86,15 @@ def decode_tick(data: bytes, kind: str = REGULAR) -> ScheduledTick:
 
 def check_tick(command: c.AppendEvents, part: c.StreamAppend) -> None:
     """Check a client's append to a schedule's stream. Raises InvalidEvent."""
-    if command.many or command.context or len(part.events) != 1 or part.size != TICK_BYTES:
+    has_many = command.many and not isinstance(command, c.ReplaceTick)
+    if has_many or command.context or len(part.events) != 1 or part.size != TICK_BYTES:
         raise InvalidEvent(f"Only a worker's schedule can append to {part.stream!r:.80}.")
     decode_tick(part.events[0][4])
+
+
+def check_replacement(command: c.ReplaceTick) -> None:
+    """Check what `check_tick` cannot see in a single part. Raises InvalidEvent."""
+    streams = [part.stream for part in command.appends]
+    is_one_schedule = len(set(streams)) == 1 and streams[0].startswith(SCHEDULE_PREFIX)
+    if not is_one_schedule or len(streams) > 2 or command.begins or command.created or command.keys:
+        raise InvalidEvent("Only one or two ticks of the same schedule can replace a tick.")

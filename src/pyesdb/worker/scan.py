@@ -91,8 +91,12 @@ class StoreScan:
         subscription = find_as_declared(job.plan, summary)
         if subscription is None or subscription.pending:
             return False
-        if isinstance(job.plan, SchedulePlan) and subscription.due is None:
-            return False  # a poll must append the next tick
+        if isinstance(job.plan, SchedulePlan):
+            if subscription.due is None:
+                return False  # a poll must append the next tick
+            if not job.has_checked_tick and job.plan.recurrence.is_distant(subscription.due):
+                return False  # a poll must replace it
+            job.has_checked_tick = True
         if not self._schedule.begin_turn(job, now):
             return False
         is_skipped, due = self._poller.resume_without_poll(job, subscription), job.due

@@ -20,8 +20,10 @@ from pyesdb.model import commands as c
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import queries as q
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.erasures import describe_person
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.ticks import ScheduledTick, replace_tick, to_series
 from pyesdb.model.versions import ANY
 from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.growth import Row, at_two_sizes
@@ -97,6 +99,15 @@ class Shop:
         self.store.append(self.name, NewEvent("Placed"))
         self.position += 1
         self.claim(self.position)
+
+    def replace_tick(self) -> None:
+        """The subscription does not select ticks, so an order stands for the pending one."""
+        tick = ScheduledTick(to_datetime(YEAR_US), to_series("due"))
+        self.store._store().submit(replace_tick("$schedule:due", ANY, self.position, tick))
+
+    def defer_order(self) -> None:
+        self.claim_order()
+        self.nack("defer", self.position)
 
     def miss_deadline(self) -> None:
         self.claim_order()
@@ -314,6 +325,7 @@ COMMANDS = [
         select.event_type("Rare", "Rarer").clauses,
         prepare=Shop.subscribe,
     ),
+    call(c.ReplaceTick, Shop.replace_tick, prepare=Shop.defer_order),
     command(c.RetireSubscription, "other", prepare=Shop.subscribe),
     call(
         c.QueueSkipped,

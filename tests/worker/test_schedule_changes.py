@@ -1,0 +1,467 @@
+"""A schedule changes its times, skips missed ticks, or runs on request. No period runs twice."""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from itertools import pairwise
+from random import Random
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+import pyesdb
+from pyesdb import select
+from pyesdb.api.for_workers import store_backend
+from pyesdb.model import commands as c
+from pyesdb.model.calls import validation
+from pyesdb.model.ticks import IN_UTC, ScheduledTick, append_tick, replace_tick, to_series
+from pyesdb.testing import FrozenClock, frozen_clock
+from pyesdb.worker import Tick, Worker
+from pyesdb.worker.cron import Cron
+from pyesdb.worker.schedules import Recurrence
+from tests.support.summaries import close_stores
+from tests.support.waiting import reaches
+from tests.support.worker.harness import Harness, result_of
+
+DAILY, MONTHLY, YEARLY = "0 3 * * *", "0 3 1 * *", "0 3 1 11 *"
+STREAM = "$schedule:billing"
+
+
+@pytest.fixture(autouse=True)
+def clock() -> Iterator[FrozenClock]:
+    with frozen_clock(at("01-10 00:00")) as frozen:  # a Thursday
+        yield frozen
+
+
+def at(text: str) -> datetime:
+    return datetime.fromisoformat(f"2030-{text}Z")
+
+
+class Billing:
+    """The store t-a, whose schedule has its first tick."""
+
+    def __init__(self, rig: Harness, cron: str, **options: Any) -> None:
+        self.rig = rig
+        self.store = rig.db.create_store("t-a")
+        self.ticks: list[Tick] = []
+        assert self.run(cron, **options) == []
+
+    def declare(self, cron: str, name: str = "billing", **options: Any) -> Any:
+        """`cron` may end with a zone."""
+
+        async def handle_async(_: Any, tick: Tick) -> None:
+            self.ticks.append(tick)
+
+        expression, _, tz = cron.partition(" in ")
+        worker = self.rig.worker()
+        register = worker.schedule(name, expression, tz=tz or "UTC", **options)
+        register(handle_async if self.rig.is_async else lambda _, tick: self.ticks.append(tick))
+        return worker
+
+    def run(self, cron: str, **options: Any) -> list[str]:
+        """Run a new worker until it is idle, and return the local times of its ticks."""
+        count = len(self.ticks)
+        result_of(self.declare(cron, **options).run_until_idle())
+        return [f"{tick.due:%m-%d %H:%M}" for tick in self.ticks[count:]]
+
+    def run_now(self, cron: str = DAILY, **options: Any) -> Tick:
+        worker = self.declare(cron, **options)
+        return result_of(worker.run_now(options.get("name", "billing"), store_id="t-a"))
+
+    def fail_once(self, cron: str, **options: Any) -> None:
+        """Let a worker fail in the handler of the due tick, after it has appended the successor."""
+        worker = self.rig.worker()
+        worker.schedule("billing", cron, **options)(lambda *_: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            worker.run_until_idle()
+
+    def has_distinct_effects(self) -> bool:
+        return len({tick.effect_id("invoice") for tick in self.ticks}) == len(self.ticks)
+
+
+# -- a changed expression or zone
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "until", "times"),
+    [
+        (MONTHLY, "0 4 1 * *", "03-02", ["02-01 04:00", "03-01 04:00"]),
+        (MONTHLY, "0 2 1 * *", "03-02", ["02-01 02:00", "03-01 02:00"]),
+        (MONTHLY, "0 3 L * *", "03-02", ["02-28 03:00"]),
+        (MONTHLY, MONTHLY + " in America/Lima", "03-02", ["02-01 03:00", "03-01 03:00"]),
+        ("0 0 1 * * in Asia/Tokyo", "0 0 1 * *", "03-02", ["02-01 00:00", "03-01 00:00"]),
+        ("0 3 * * FRI", "0 3 * * SUN", "01-21", ["01-13 03:00", "01-20 03:00"]),
+        ("0 1 * * *", "0 23 * * *", "01-12", ["01-10 23:00", "01-11 23:00"]),
+        ("0 3 * * 1-5", "0 21 * * 1-5", "01-13", ["01-10 21:00", "01-11 21:00"]),
+        ("0 3,15 * * *", "0 2,14 * * *", "01-11", ["01-10 02:00", "01-10 14:00"]),
+        (DAILY, MONTHLY, "02-02", ["02-01 03:00"]),  # January's time precedes the beginning
+    ],
+)
+def test_the_pending_tick_moves_within_its_period(
+    local: Harness, clock: FrozenClock, before: str, after: str, until: str, times: list[str]
+) -> None:
+    billing = Billing(local, before)
+    assert billing.run(after) == []
+    clock.set(at(f"{until} 00:00"))
+    assert billing.run(after) == times
+    assert billing.has_distinct_effects()
+
+
+def test_a_moved_tick_keeps_its_effect_ids_and_is_not_early(
+    rig: Harness, clock: FrozenClock
+) -> None:
+    billing = Billing(rig, DAILY)
+    clock.set(at("01-10 04:00") - timedelta(microseconds=1))
+    assert billing.run("0 4 * * *") == []
+    clock.set(at("01-10 04:00"))
+    assert billing.run("0 4 * * *") == ["01-10 04:00"]
+    unmoved = Tick("billing", "t-a", at("01-10 03:00"))
+    assert billing.ticks[0].effect_id("invoice") == unmoved.effect_id("invoice")
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "until", "times"),
+    [
+        (DAILY, "0 3 11 * *", "02-12", ["02-11 03:00"]),
+        # this zone's next day begins before the previous tick
+        (
+            "0 23 * * * in Etc/GMT+1",
+            "0 0 * * * in Asia/Tokyo",
+            "01-13",
+            ["01-12 00:00", "01-13 00:00"],
+        ),
+        # the same moments, so the successor of the moved tick would have its effect ids
+        ("0 23 * * *", "0 0 * * * in Europe/Berlin", "01-13", ["01-12 00:00", "01-13 00:00"]),
+    ],
+)
+def test_a_moved_tick_follows_the_previous_one(
+    local: Harness, clock: FrozenClock, before: str, after: str, until: str, times: list[str]
+) -> None:
+    billing = Billing(local, before)
+    clock.set(at("01-12 00:30"))
+    assert billing.run(before)[-1].startswith("01-11")
+    clock.set(at(f"{until} 00:00"))
+    assert billing.run(after) == times
+    assert billing.has_distinct_effects()
+
+
+def test_a_later_after_moves_the_pending_tick(local: Harness, clock: FrozenClock) -> None:
+    billing = Billing(local, DAILY)
+    clock.set(at("01-13 12:00"))
+    assert billing.run(DAILY, after=at("01-12 12:00")) == ["01-13 03:00"]
+
+
+def test_a_retry_does_not_move_to_the_time_of_its_successor(
+    local: Harness, clock: FrozenClock
+) -> None:
+    billing = Billing(local, DAILY)
+    clock.set(at("01-10 03:00"))
+    billing.fail_once(DAILY)
+    clock.set(at("02-02 00:00"))
+    assert billing.run(MONTHLY) == ["01-10 03:00", "02-01 03:00"]
+
+
+@pytest.mark.parametrize(
+    ("cron", "times"),
+    [("0 4 1 * *", ["02-01 04:00"]), ("0 20 L * *", ["01-31 20:00"]), (MONTHLY, ["02-01 03:00"])],
+)
+def test_a_tick_without_an_offset_moves_to_the_nearest_time(
+    local: Harness, clock: FrozenClock, cron: str, times: list[str]
+) -> None:
+    billing = Billing(local, MONTHLY)
+    tick = ScheduledTick(at("02-01 03:00"), to_series("billing"), IN_UTC)
+    store_backend(billing.store).submit(replace_tick(STREAM, 0, 1, tick))
+    clock.set(at("02-02 00:00"))
+    assert billing.run(cron) == times
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+@pytest.mark.parametrize("before", [YEARLY, MONTHLY])
+def test_a_start_replaces_a_distant_tick(
+    rig: Harness, clock: FrozenClock, before: str, *, is_closed: bool
+) -> None:
+    billing = Billing(rig, before)
+    if is_closed:
+        close_stores(rig.local_db)
+    assert billing.run(DAILY) == []
+    info = billing.store.subscription_info("billing")
+    assert (info.deferred, info.next_deferred) == (1, at("01-10 03:00"))
+    clock.set(at("01-12 00:00"))
+    assert billing.run(DAILY) == ["01-10 03:00", "01-11 03:00"]
+    assert billing.store.verify().ok
+
+
+def test_a_start_recalls_a_tick_that_another_release_has_moved_far(
+    local: Harness, clock: FrozenClock
+) -> None:
+    billing = Billing(local, DAILY)
+    clock.set(at("01-11 12:00"))
+    assert billing.run(YEARLY) == []
+    assert billing.run(DAILY) == ["01-10 03:00", "01-11 03:00"]
+
+
+def test_a_running_worker_replaces_no_tick(local: Harness, clock: FrozenClock) -> None:
+    billing = Billing(local, DAILY)
+    worker = billing.declare(DAILY)
+    distant = ScheduledTick(at("11-01 03:00"), to_series("billing"))
+
+    def waits_for(due: datetime) -> bool:
+        status = worker.status()
+        return bool(status.schedules) and status.schedules[0].next_due == due and not status.busy
+
+    with local.running(worker):
+        local.until(lambda: waits_for(at("01-10 03:00")))
+        store_backend(billing.store).submit(replace_tick(STREAM, 0, 1, distant))
+        local.until(lambda: waits_for(distant.due))
+    assert billing.store.subscription_info("billing").next_deferred == distant.due
+
+
+class Killed(BaseException):
+    """Ends a worker between two of its steps."""
+
+
+ZONES = "UTC", "Europe/Berlin", "America/Los_Angeles", "Asia/Kolkata", "Pacific/Auckland"
+PERIODS: dict[str, tuple[list[str], int, Callable[[datetime], int]]] = {
+    "month": (["1 * *", "1 * *", "15 * *", "L * *"], 31, lambda due: due.year * 12 + due.month),
+    "week": (["* * MON", "* * THU", "* * SUN"], 7, lambda due: (due.toordinal() - 1) // 7),
+    "day": (["* * *"], 1, lambda due: due.toordinal()),
+}
+"""The expressions' last three fields, the period's days, and the number of a time's period."""
+
+
+@pytest.mark.parametrize("period", PERIODS)
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(seed, marks=pytest.mark.long if seed else pytest.mark.slow)
+        for seed in range(20)
+    ],
+)
+def test_each_period_runs_once_while_releases_move_it(
+    clock: FrozenClock, monkeypatch: pytest.MonkeyPatch, period: str, seed: int
+) -> None:
+    """Either of two releases takes each step, mostly near a due time, and may be killed in it."""
+    random = Random(f"{period} {seed}")
+    days, length, to_number = PERIODS[period]
+    periods: dict[object, int] = {}
+    risk = 0.0
+
+    def maybe_die() -> None:
+        if random.random() < risk:
+            raise Killed
+
+    def bill(_: Any, tick: Tick) -> None:
+        maybe_die()
+        assert tick.due <= clock.now
+        number = to_number(tick.due)
+        assert periods.setdefault(tick.effect_id("invoice"), number) == number
+        maybe_die()
+
+    async def append_or_die(*args: Any) -> bool:
+        maybe_die()
+        return await append(*args)
+
+    def release() -> tuple[Cron, Worker]:
+        hour = random.choice([0, 2, 23, random.randrange(24)])
+        expression = f"{random.choice([0, 30])} {hour} {random.choice(days)}"
+        zone = random.choice(ZONES)
+        worker = Worker(prefix="shop", concurrency=1)
+        worker.schedule("billing", expression, tz=zone, max_retries=1000)(bill)
+        return Cron("billing", expression, zone), worker
+
+    append = Recurrence._append
+    monkeypatch.setattr(Recurrence, "_append", append_or_die)
+    clock.set(
+        at(random.choice(["03-03 00:00", "03-24 00:00", "10-20 00:00"]))
+    )  # clocks change soon
+    releases = [release(), release()]
+    with pyesdb.open(":memory:") as db:
+        db.create_store("shop")
+        releases[0][1].run_until_idle(db)
+        risk = 0.15
+        for _ in range(40):
+            if random.random() < 0.4:
+                releases = [releases[1], release()]
+            due = random.choice(releases)[0].find_next(clock.now).astimezone(UTC)
+            shift = timedelta(seconds=random.choice([-3600, -1, 0, 0, 1, 3600]))
+            outage = timedelta(days=length * random.uniform(0, 3) * (random.random() < 0.1))
+            clock.set(max(clock.now, due + shift + outage))
+            for _, worker in random.choices(releases, k=random.choice([1, 2])):
+                with suppress(Killed):
+                    worker.run_until_idle(db)
+        risk = 0.0
+        clock.move(days=2 * length + 2)
+        cron, worker = releases[1]
+        worker.run_until_idle(db)
+    numbers = list(periods.values())
+    assert len(numbers) >= 10
+    assert {later - earlier for earlier, later in pairwise(sorted(numbers))} == {1}
+    assert max(numbers) == to_number(cron.find_last(clock.now))
+
+
+# -- missed ticks
+
+
+@pytest.mark.parametrize(
+    ("cron", "until", "times"),
+    [
+        ("*/15 * * * *", "01-20 00:20", ["01-20 00:15"]),
+        (DAILY, "01-10 03:00", ["01-10 03:00"]),
+        (DAILY, "01-11 03:00", ["01-11 03:00"]),
+        (DAILY, "01-20 02:59", ["01-19 03:00"]),
+        ("30 2 * * * in Europe/Berlin", "10-27 01:10", ["10-27 02:30"]),  # in the repeated hour
+    ],
+)
+def test_missed_last_runs_only_the_newest_tick(
+    rig: Harness, clock: FrozenClock, cron: str, until: str, times: list[str]
+) -> None:
+    billing = Billing(rig, cron, missed="last")
+    clock.set(at(until))
+    assert billing.run(cron, missed="last") == times
+    [tick] = billing.ticks
+    assert tick.effect_id("mail") == Tick("billing", "t-a", tick.due).effect_id("mail")
+    assert billing.store.subscription_info("billing").deferred == 1
+
+
+def test_missed_last_still_retries_a_tick_that_has_begun(
+    local: Harness, clock: FrozenClock
+) -> None:
+    billing = Billing(local, DAILY, missed="last")
+    clock.set(at("01-10 03:00"))
+    billing.fail_once(DAILY, missed="last")
+    clock.set(at("01-15 12:00"))
+    assert billing.run(DAILY, missed="last") == ["01-10 03:00", "01-15 03:00"]
+
+
+def test_a_skipped_tick_stays_skipped_after_a_kill(
+    local: Harness, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    billing, append = Billing(local, DAILY, missed="last"), Recurrence._append
+
+    async def append_and_die(*args: Any) -> bool:
+        await append(*args)
+        raise Killed
+
+    clock.set(at("01-11 12:00"))
+    with monkeypatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
+        patch.setattr(Recurrence, "_append", append_and_die)
+        billing.run(DAILY, missed="last")
+    assert billing.run(DAILY, missed="last") == ["01-11 03:00"]
+
+
+# -- a run on request
+
+
+def test_run_now_adds_one_tick_and_leaves_the_pending_one(rig: Harness, clock: FrozenClock) -> None:
+    billing = Billing(rig, DAILY)
+    for _ in range(2):
+        tick = billing.run_now()
+        assert billing.run(DAILY) == ["01-10 00:00"]
+        assert billing.ticks[-1].effect_id("invoice") == tick.effect_id("invoice")
+    clock.set(at("01-11 03:00"))
+    assert billing.run(DAILY) == ["01-10 03:00", "01-11 03:00"]
+    pending = Tick("billing", "t-a", at("01-10 03:00"))
+    assert billing.ticks[2].effect_id("invoice") == pending.effect_id("invoice")
+    assert billing.has_distinct_effects()
+    assert billing.store.verify().ok
+
+
+def test_run_now_reaches_a_running_worker(rig: Harness) -> None:
+    billing = Billing(rig, DAILY)
+    worker = billing.declare(DAILY)
+    with rig.running(worker):
+        rig.until(lambda: worker.status().schedules and worker.status().schedules[0].next_due)
+        billing.run_now()
+        rig.until(lambda: reaches(len(billing.ticks), 1))
+
+
+@pytest.mark.parametrize("options", [{}, {"missed": "last"}])
+def test_an_extra_tick_neither_moves_nor_is_skipped(
+    local: Harness, clock: FrozenClock, options: dict[str, Any]
+) -> None:
+    billing = Billing(local, DAILY)
+    billing.run_now()
+    clock.set(at("01-11 03:30"))
+    assert billing.run("0 4 * * *", **options) == ["01-10 00:00", "01-10 04:00"]
+
+
+def test_run_now_follows_a_renaming(local: Harness, clock: FrozenClock) -> None:
+    billing = Billing(local, DAILY)
+    renamed: dict[str, Any] = {"name": "invoices", "replaces": "billing"}
+    with pytest.raises(pyesdb.ConflictError, match="has not begun"):
+        billing.run_now(**renamed)
+    billing.run(DAILY, **renamed)
+    billing.run_now(**renamed)
+    clock.set(at("01-11 03:00"))
+    assert billing.run(DAILY, **renamed) == ["01-10 00:00", "01-10 03:00", "01-11 03:00"]
+
+
+def test_run_now_is_refused_while_a_tick_is_unfinished(local: Harness, clock: FrozenClock) -> None:
+    billing = Billing(local, DAILY)
+    clock.set(at("01-10 03:00"))
+    with billing.store.consume("billing") as consumer:
+        consumer.get(timeout=60)
+        with pytest.raises(pyesdb.ConflictError, match=r"unfinished tick.*No tick was added"):
+            billing.run_now()
+    assert billing.run(DAILY) == ["01-10 03:00"]
+    billing.run_now()
+    with pytest.raises(pyesdb.ConflictError, match="unfinished tick"):
+        billing.run_now()
+    assert billing.run(DAILY) == ["01-10 03:00"]
+
+
+def test_extra_ticks_count_for_no_quota(local: Harness) -> None:
+    billing = Billing(local, DAILY)
+    event = pyesdb.NewEvent("E")
+    plain = local.db.create_store("plain")
+    plain.append("s", event)
+    local.db.update_store("t-a", max_bytes=plain.stats().bytes)
+    billing.run_now()
+    billing.store.append("s", event)
+    with pytest.raises(pyesdb.LimitExceeded, match="max_bytes"):
+        billing.store.append("s", pyesdb.NewEvent("E"))
+
+
+def test_run_now_names_a_wrong_schedule_or_store(local: Harness) -> None:
+    worker = Billing(local, DAILY).declare(DAILY)
+    worker.consumer("notes", select.everything)(local.note)
+    local.db.create_store("unserved")
+    local.db.create_store("t-new")
+    local.db.freeze_store("t-a")
+    for name, store_id, error in [
+        ("notes", "t-a", pyesdb.RequestError),
+        ("unknown", "t-a", pyesdb.RequestError),
+        ("billing", None, pyesdb.RequestError),
+        ("billing", "unserved", pyesdb.RequestError),
+        ("billing", "t-missing", pyesdb.StoreNotFound),
+        ("billing", "t-new", pyesdb.ConflictError),
+        ("billing", "t-a", pyesdb.StoreFrozen),
+    ]:
+        with pytest.raises(error):
+            worker.run_now(name, store_id=store_id)
+
+
+def test_the_command_runs_a_schedule_now(rig: Harness, command: Callable[..., Any]) -> None:
+    billing = Billing(rig, DAILY)
+    worker = billing.declare(DAILY + " in Europe/Berlin")
+    assert "--run-now needs --store" in command(worker, "--run-now", "billing").err
+    result = command(worker, "--run-now", "billing", "--store", "t-a")
+    assert result.out == "added a tick of billing to t-a, due at 2030-01-10 01:00 CET\n"
+    assert command(worker, "--run-now", "billing", "--store", "t-a").code != 0
+    assert billing.run(DAILY) == ["01-10 00:00"]
+
+
+def test_only_ticks_of_one_schedule_replace_a_tick() -> None:
+    tick = ScheduledTick(at("01-10 03:00"), to_series("billing"))
+    good = replace_tick(STREAM, 0, 1, tick, tick)
+    validation.admit(good)
+    other = append_tick("$schedule:other", 0, tick).appends
+    for bad in [
+        replace_tick("billing", 0, 1, tick),
+        replace_tick(STREAM, 0, 1, tick, tick, tick),
+        replace_tick(STREAM, 0, 1),
+        replace(good, appends=good.appends[:1] + other),
+    ]:
+        with pytest.raises(pyesdb.InvalidEvent):
+            validation.admit(replace(bad, digest=c.recompute_digest(bad)))
