@@ -21,7 +21,7 @@ import pyesdb
 from benchmarks.contestants.nodes import report
 from benchmarks.contestants.served import server_process
 from pyesdb.testing import frozen_clock
-from pyesdb.worker import Worker
+from pyesdb.worker import Tick, Worker
 
 PAUSE_S = 0.02
 """The pause between two appends of the other client."""
@@ -30,7 +30,11 @@ PAUSE_S = 0.02
 def declare(target: pyesdb.Database | str, cron: str, ticks: list[str]) -> Worker:
     """Return a worker that adds the store of each tick to `ticks`."""
     worker = Worker(target, prefix="tenant-")
-    worker.schedule("billing", cron)(lambda store, _tick: ticks.append(store.id))
+
+    @worker.schedule("billing", cron)
+    def bill(_store: pyesdb.Store, tick: Tick) -> None:
+        ticks.append(tick.store)
+
     return worker
 
 

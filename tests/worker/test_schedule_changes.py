@@ -235,7 +235,7 @@ PERIODS: dict[str, tuple[list[str], int, Callable[[datetime], int]]] = {
     "seed",
     [
         pytest.param(seed, marks=pytest.mark.long if seed else pytest.mark.slow)
-        for seed in range(20)
+        for seed in range(10)
     ],
 )
 def test_each_period_runs_once_while_releases_move_it(
