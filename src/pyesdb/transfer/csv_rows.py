@@ -33,6 +33,8 @@ class Header(NamedTuple):
     delimiter: str
     text: str
     line: int
+    spellings: list[str]
+    """The names as the file has them."""
 
     @property
     def is_spaced(self) -> bool:
@@ -64,7 +66,7 @@ def find_header(lines: InputLines, first: bytes, is_known: Callable[[list[str]],
             for name, count in Counter(map(normalise_name, names)).items():
                 if name and count > 1:
                     raise lines.invalid(f"two columns are called {name!r:.60}")
-            return Header(names, delimiter, text, lines.number)
+            return Header(names, delimiter, text, lines.number, [*map(str.strip, fields)])
         if lines.number == _HEADER_SEARCH_LINES:
             break
     raise lines.invalid(
@@ -96,6 +98,12 @@ class CsvRows:
         self._content_type = next((columns[f] for f in columns if _is_content_type(f)), "")
         self._texts = {name for name in header.names if layout.keeps_text(name)}
         """The columns in which a blank text is a value."""
+        self.spellings = {
+            name: spelling
+            for name, spelling in zip(header.names, header.spellings, strict=True)
+            if name in self._texts and name != spelling
+        }
+        """The keys of the data and the metadata that differ from their names in an item."""
         self._has_texts = bool(self._texts or (self._data and self._content_type))
         self.escapes = EscapeCheck(header.delimiter, has_texts=self._has_texts)
 

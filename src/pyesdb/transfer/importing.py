@@ -21,6 +21,7 @@ from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.sources import EventSource, ExportFile
 from pyesdb.transfer.spool import open_spool
 from pyesdb.transfer.table import TableDump, Unsorted
+from pyesdb.transfer.tracking import advance, to_mark
 
 
 def import_events(
@@ -120,7 +121,11 @@ def import_events(
         lines = file.open(progress.on_read)
         with open_spool() as spool:
             events = open_events(
-                lines, layout, allow_partial=allow_partial, keep_created=bool(keep_created)
+                lines,
+                layout,
+                allow_partial=allow_partial,
+                keep_created=bool(keep_created),
+                snake_case=snake_case,
             )
             if (keep_versions or limits == "keep") and not isinstance(events, ExportFile):
                 raise pyesdb.RequestError(
@@ -144,20 +149,44 @@ def import_events(
                 if isinstance(events, ExportFile) and not isinstance(error, InvalidExport):
                     events.check_rest()  # damage may be the cause, and needs another remedy
                 raise
-            if isinstance(reader, TableDump) and plan.events and not dry_run:
-                reader.begin()
+            if isinstance(events, HeaderlessFile) and plan.events and not dry_run:
+                if events.spellings:
+                    advance(store, to_spelling_mark(events, source_id), 1)
+                if isinstance(reader, TableDump):
+                    reader.begin()
             result = plan.predict() if dry_run else plan.run(progress.on_stored)
         progress.on_stored(1, 1)
         return result if isinstance(events, ExportFile) else add_findings(result, events)
 
     with open_input(source, encoding) as file, noting_that_nothing_was_stored():
-        if source_id is None:
-            start = open_events(file.open(), layout)
-            if isinstance(start, HeaderlessFile) and not start.has_positions:
+        start = open_events(file.open(), layout)
+        snake_case = False
+        if isinstance(start, HeaderlessFile):
+            if source_id is None and not start.has_positions:
                 refuse_changed_start(store, start)
+            if start.spellings and not store.tracked(to_spelling_mark(start, source_id)):
+                earlier = open_events(file.open(), layout, snake_case=True)
+                snake_case = _has_begun(store, earlier, source_id)
         with suppress(SealMismatch, Unsorted):
             return check_and_store(file, thorough=False)
         return check_and_store(file, thorough=True)
+
+
+def to_spelling_mark(file: HeaderlessFile, source_id: str | None) -> str:
+    """Return the name that says that a source's keys are stored as its CSV header has them."""
+    default = "table" if file.has_positions else file.names[0]
+    return to_mark("import-spelling", source_id or default)
+
+
+def _has_begun(
+    store: pyesdb.Store, events: ExportFile | HeaderlessFile, source_id: str | None
+) -> bool:
+    reader = _to_reader(store, events, source_id, thorough=False)
+    if isinstance(reader, TableDump) and reader.is_continued:
+        return True
+    if source_id is not None and not isinstance(reader, TableDump):
+        return bool(store.tracked(source_id))
+    return any(map(store.tracked, reader.names))
 
 
 def _to_reader(
@@ -222,7 +251,12 @@ def check_format(path: str | PathLike[str], encoding: str | None, layout: Layout
 
 
 def open_events(
-    lines: InputLines, layout: Layout, *, allow_partial: bool = True, keep_created: bool = False
+    lines: InputLines,
+    layout: Layout,
+    *,
+    allow_partial: bool = True,
+    keep_created: bool = False,
+    snake_case: bool = False,
 ) -> ExportFile | HeaderlessFile:
     """Detect a file's format from its first bytes."""
     if lines.begins_with(b"["):
@@ -231,7 +265,9 @@ def open_events(
     first = next((line for line in lines if not line.isspace()), b"")
     if not first.startswith(export_format.HEADER_KEY):
         documents = detect_format(lines, first, layout) if first else None
-        return HeaderlessFile(lines, documents, layout, keep_created=keep_created)
+        return HeaderlessFile(
+            lines, documents, layout, keep_created=keep_created, snake_case=snake_case
+        )
     if not layout.is_default:
         raise pyesdb.RequestError(
             "An export of pyesdb has one store, and fixed fields. Nothing was stored. Import it "

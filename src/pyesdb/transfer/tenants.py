@@ -28,6 +28,7 @@ from pyesdb.transfer.importing import (
     add_findings,
     noting_that_nothing_was_stored,
     open_events,
+    to_spelling_mark,
 )
 from pyesdb.transfer.layout import Layout, to_store_id
 from pyesdb.transfer.limits import check_room
@@ -129,11 +130,15 @@ def import_tenants(
     progress = Progress(on_progress)
     with ExitStack() as stack:
         rows = RowsByTenant(stack.enter_context(open_spool()))
+        read = partial(_read_file, layout=layout, keep_created=bool(keep_created))
         with open_input(source, encoding) as opened, noting_that_nothing_was_stored():
-            file = _read_file(
-                opened.open(progress.on_read), layout, rows, keep_created=bool(keep_created)
-            )
-        existing = db.list_stores().keys() & rows.tenants.keys()
+            file = read(opened.open(progress.on_read), rows)
+            existing = db.list_stores().keys() & rows.tenants.keys()
+            mark = to_spelling_mark(file, name)
+            renamed = _find_renamed(db, rows, existing, name, mark) if file.spellings else ()
+            renamed_rows = RowsByTenant(stack.enter_context(open_spool())) if renamed else rows
+            if renamed:
+                read(opened.open(), renamed_rows, snake_case=True)
         imported_to = 0
         start = min((t.first_numbers.position or 0 for t in rows.tenants.values()), default=0)
         for store_id in sorted(existing):
@@ -148,22 +153,40 @@ def import_tenants(
             stand_in = stack.enter_context(pyesdb.open(":memory:")).create_store("new", **limits)
         spool = stack.enter_context(open_spool())
         plans: dict[str, Plan] = {}
-        for store_id, tenant in sorted(rows.tenants.items()):
+        for store_id in sorted(rows.tenants):
+            saved = renamed_rows if store_id in renamed else rows
+            tenant = saved.tenants[store_id]
             store = (
                 stand_in if stand_in and store_id not in existing else db.store(store_id).plain()
             )
             with _adding_note(f"The import was refused at store {store_id!r}."):
-                events = _TenantEvents(store, rows, tenant, name, keep_created=bool(keep_created))
+                events = _TenantEvents(store, saved, tenant, name, keep_created=bool(keep_created))
                 transfer = engine.Transfer(store, events, None, batch, keep_created=keep_created)
                 plans[store_id] = Plan(transfer, spool, store_id)
         if dry_run:
             results = {store_id: plan.predict() for store_id, plan in plans.items()}
         else:
             _begin_stores(db, plans, rows, existing, template, name)
+            for store_id, plan in plans.items():
+                if file.spellings and plan.events and store_id not in renamed:
+                    advance(plan.transfer.store, mark, 1)
             results = _fill_stores(plans, progress)
             _pass_repeats(plans, rows, file, f"{name}:position")
     result = add_findings(_sum_up(name, rows, results, existing), file)
     return replace(result, dry_run=dry_run)
+
+
+def _find_renamed(
+    db: pyesdb.Database, rows: RowsByTenant, existing: set[str], name: str, mark: str
+) -> set[str]:
+    """Return the stores whose keys are in snake case. If there are any, new stores follow them."""
+    begun = {
+        store.id
+        for store in map(db.store, existing)
+        if store.tracked(f"{name}:position") or store.tracked(f"{name}:rows")
+    }
+    marked = {store_id for store_id in existing if db.store(store_id).tracked(mark)}
+    return rows.tenants.keys() - marked if begun - marked else set()
 
 
 def _read_limits(db: pyesdb.Database, template: str | None) -> dict[str, Any]:
@@ -226,10 +249,15 @@ def _pass_repeats(
 
 
 def _read_file(
-    lines: InputLines, layout: Layout, rows: RowsByTenant, *, keep_created: bool
+    lines: InputLines,
+    rows: RowsByTenant,
+    *,
+    layout: Layout,
+    keep_created: bool,
+    snake_case: bool = False,
 ) -> HeaderlessFile:
     """Check the file, and add its events to `rows`."""
-    file = open_events(lines, layout, keep_created=keep_created)
+    file = open_events(lines, layout, keep_created=keep_created, snake_case=snake_case)
     if not isinstance(file, HeaderlessFile):
         raise TypeError("Unreachable: an export is refused if it has a layout.")
     for _, row in file.rows(None):
