@@ -186,12 +186,16 @@ def test_a_link_to_a_deleted_event_is_refused(store: pyesdb.Store) -> None:
         import_events(store, io.BytesIO("\n".join(map(json.dumps, lines)).encode()))
 
 
-def test_each_field_that_is_left_out_is_named_once(store: pyesdb.Store) -> None:
+def test_one_error_names_each_unread_field(store: pyesdb.Store) -> None:
     lines = [
         node(isJson=True, data={}, meta={"user": "ada"}, note="", timestamp=ISO),
-        node(isJson=True, data={}, meta={"user": "bob"}, id=None, revision="1") | {"tenant": "a"},
+        node(isJson=True, data={}, meta={"user": "bob"}, id=None, revision="1") | {"branch": "a"},
     ]
-    with pytest.warns(UserWarning, match="leaves out the field") as warned:
-        import_events(store, io.BytesIO("\n".join(map(json.dumps, lines)).encode()))
-    assert [str(each.message).split("'")[1] for each in warned] == ["meta", "timestamp", "tenant"]
-    assert len(store.read("order-1").to_list()) == 2
+    content = "\n".join(map(json.dumps, lines)).encode()
+    with pytest.raises(InvalidExport) as raised:
+        import_events(store, io.BytesIO(content))
+    names = ["event.meta", "event.timestamp", "branch"]
+    assert raised.value.options == {"metadata_columns": names}
+    import_events(store, io.BytesIO(content), metadata_columns=names[:1], ignore_columns=names[1:])
+    users = [event.metadata["event.meta"] for event in store.read("order-1")]
+    assert users == [{"user": "ada"}, {"user": "bob"}]

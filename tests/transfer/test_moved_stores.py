@@ -216,7 +216,7 @@ def test_a_selection_shows_nothing_of_other_events(
     assert b"pyesdb_s" not in export(source, select=select.stream("other"))
     assert b"pyesdb_snapshot" not in export(source, select=select.event_type("T"))
     assert b"owner" not in export(source, select=select.event_type("T"))
-    move(select.stream("uncovered") | select.stream("revived"))
+    move(select.stream("uncovered") | select.stream("revived"), custom_metadata="drop")
     assert [event.version for event in target.read_all()] == [0, 1, 0]
 
 
@@ -302,6 +302,45 @@ def test_a_transfer_of_an_earlier_release_continues_by_its_rules(
     assert [event.version for event in target.read("s")] == [0, 1, 2]
 
 
+@pytest.mark.parametrize("choice", ["keep", "drop"])
+@pytest.mark.parametrize(
+    "options",
+    [{"keep_versions": False}, {"select": select.stream("s")}, {"transform": lambda event: event}],
+)
+def test_custom_metadata_of_changed_streams_needs_a_choice(
+    source: pyesdb.Store, target: pyesdb.Store, options: dict[str, Any], choice: Any
+) -> None:
+    deposit(source, "s")
+    source.set_stream_metadata("s", custom={"owner": "Ada"})
+    with pytest.raises(pyesdb.RequestError, match="custom_metadata='keep' or"):
+        copy_events(source, target, **options)
+    assert target.verify().entries == 0
+    copy_events(source, target, custom_metadata=choice, **options)
+    assert target.stream_info("s").custom == ({"owner": "Ada"} if choice == "keep" else {})
+
+
+def test_custom_metadata_of_other_streams_needs_no_choice(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    deposit(source, "s")
+    deposit(source, "other")
+    source.set_stream_metadata("other", custom={"owner": "Ada"})
+    assert move(select.stream("s")).events == 1
+    copy_events(source, target, source_id="none", transform=lambda _: None)
+
+
+def test_a_first_transfer_is_refused_if_the_target_has_other_custom_metadata(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    deposit(source, "s")
+    source.set_stream_metadata("s", custom={"owner": "Ada"})
+    target.set_stream_metadata("s", custom={"owner": "Bob"}, missing_ok=True)
+    with pytest.raises(pyesdb.RequestError, match=r"its own metadata.+custom_metadata='drop'"):
+        move()
+    target.set_stream_metadata("s", custom={"owner": "Ada"}, missing_ok=True)
+    assert move().events == 1
+
+
 def test_only_an_export_with_streams_has_the_new_format(source: pyesdb.Store) -> None:
     deposit(source, "s")
     source.record_snapshot("own", "s", 0, {})
@@ -366,7 +405,7 @@ def test_a_token_without_manage_is_refused_a_tombstone_before_the_events(
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "remedy"),
-    [({"max_count": 5}, {"limits": "drop"}), ({"custom": {"a": 1}}, {"keep_versions": False})],
+    [({"max_count": 5}, {"limits": "drop"}), ({"custom": {"a": 1}}, {"custom_metadata": "drop"})],
 )
 def test_a_token_without_manage_is_refused_metadata_before_the_events(
     source: pyesdb.Store, tmp_path: Path, settings: dict[str, Any], remedy: dict[str, Any]

@@ -36,10 +36,19 @@ def test_a_pipe_is_checked_against_the_rows_that_it_skips(store: pyesdb.Store) -
 
 
 @pytest.mark.parametrize("versions", [(1, 1, 1), (1, 2, 3, 1, 2), (10, 20, 10, 20), (1, 2, 3, 2)])
-def test_repeated_numbering_warns_once(store: pyesdb.Store, versions: tuple[int, ...]) -> None:
-    with pytest.warns(UserWarning, match="repeats versions") as caught:
-        assert import_events(store, io.BytesIO(table(*versions))).events == len(versions)
-    assert len(caught) == 1
+def test_a_repeated_version_needs_an_option(store: pyesdb.Store, versions: tuple[int, ...]) -> None:
+    with pytest.raises(InvalidExport, match=r"is repeated.+ignore_columns=\['version'\]"):
+        import_events(store, io.BytesIO(table(*versions)))
+    assert store.stats().position == 0
+    result = import_events(store, io.BytesIO(table(*versions)), ignore_columns=["version"])
+    assert result.events == len(versions)
+
+
+def test_equal_versions_of_two_streams_or_of_one_event_are_no_repeat(store: pyesdb.Store) -> None:
+    first = "s,T,1,0b0e7c1e-6f0a-4c53-9d55-3a4f4a1c0001\n"
+    text = f"stream,type,version,id\n{first}t,T,1,\n{first}"
+    result = import_events(store, io.BytesIO(text.encode()))
+    assert (result.events, result.duplicates) == (2, 1)
 
 
 def test_global_numbers_do_not_matter_if_the_versions_increase(store: pyesdb.Store) -> None:

@@ -152,23 +152,37 @@ def test_csv_rows_of_other_event_stores_are_imported(store: pyesdb.Store, name: 
 @pytest.mark.parametrize(
     ("name", "field", "value"),
     [
-        ("Marten", "mt_dotnet_type", "Shop.Placed, Shop"),
-        ("Marten", "is_archived", True),
+        ("Marten", "is_skipped", True),
+        ("Marten", "branch", "north"),
         ("message-db", "tenant", "acme"),
         ("Axon", "user_id", 7),
     ],
 )
-def test_a_column_that_is_left_out_is_named(
-    store: pyesdb.Store, form: str, name: str, field: str, value: object
+@pytest.mark.parametrize("option", ["metadata_columns", "ignore_columns"])
+def test_an_added_column_needs_an_option(
+    store: pyesdb.Store, form: str, name: str, field: str, value: object, option: str
 ) -> None:
     row, metadata = ROWS[name]
     write = json.dumps if form == "JSON" else table
-    with pytest.warns(UserWarning, match=f"leaves out the field '{field}'"):
-        assert one(store, write(row | {field: value})).metadata == metadata
+    content = write(row | {field: value})
+    with pytest.raises(InvalidExport, match=f"no field for '{field}'.+ignore_columns") as raised:
+        one(store, content)
+    assert raised.value.options == {"metadata_columns": [field]}
+    assert store.stats().position == 0
+    added = one(store, content, **{option: [field]}).metadata.keys() - metadata.keys()
+    assert added == ({field} if option == "metadata_columns" else set())
 
 
-def one(store: pyesdb.Store, content: str) -> Any:
-    assert import_events(store, io.BytesIO(content.encode())).events == 1
+@pytest.mark.parametrize("form", ["JSON", "CSV"])
+def test_the_known_columns_of_marten_need_no_option(store: pyesdb.Store, form: str) -> None:
+    row, metadata = ROWS["Marten"]
+    known = {"mt_dotnet_type": "Shop.Placed, Shop", "is_archived": True, "is_skipped": False}
+    write = json.dumps if form == "JSON" else table
+    assert one(store, write(row | known)).metadata == metadata
+
+
+def one(store: pyesdb.Store, content: str, **options: Any) -> Any:
+    assert import_events(store, io.BytesIO(content.encode()), **options).events == 1
     return store.read_all().first()
 
 

@@ -19,7 +19,7 @@ from pyesdb.transfer.sources import SourceEvent
 from pyesdb.transfer.stream_records import StreamRecord, get_limits
 from pyesdb.transfer.tracking import advance, to_mark
 
-LimitChoice = Literal["keep", "drop"] | None
+KeepOrDrop = Literal["keep", "drop"] | None
 _CREATED = "import-created"
 PLACEHOLDER = "$Omitted"
 """The event type of empty placeholders, which occupy the versions of skipped events."""
@@ -42,7 +42,8 @@ class StreamCarrier:
         records: Iterable[StreamRecord],
         *,
         keeps_versions: bool,
-        limits: LimitChoice,
+        limits: KeepOrDrop,
+        custom_metadata: KeepOrDrop,
         is_transformed: bool,
         is_first: bool,
         has_erased: bool,
@@ -51,6 +52,7 @@ class StreamCarrier:
         self._source = source
         self._keeps_versions = keeps_versions
         self._limits = limits
+        self._custom_metadata = custom_metadata
         self._is_transformed = is_transformed
         self._is_first = is_first
         self._has_erased = has_erased
@@ -139,7 +141,7 @@ class StreamCarrier:
             record.snapshots = list(oldest.values()) if is_needed else []
         if self._has_erased and target is not None and target.version >= 0:
             self._drop_shared_snapshots(record, target)
-        if record.custom and not self._takes_custom(record.stream):
+        if record.custom and not self._takes_custom(record):
             record.custom = ""
         self._carried[record.stream] = record
         is_new_tombstone = record.state == "tombstoned" and target is None
@@ -164,12 +166,21 @@ class StreamCarrier:
             self.warnings = (warning,)
         record.snapshots = []
 
-    def _takes_custom(self, stream: str) -> bool:
+    def _takes_custom(self, record: StreamRecord) -> bool:
         """A stream keeps metadata that was ever changed, because that may have been an erasure."""
-        if self._is_transformed or not self._keeps_versions:
+        if self._custom_metadata == "drop":
             return False
-        target = self._targets.ask(stream)
-        return target is None or not target.revision
+        drop = named("drop_custom", "custom_metadata='drop'")
+        target = self._targets.ask(record.stream)
+        if target is not None and target.revision:
+            if self._is_first and target.custom != msgspec.json.decode(record.custom):
+                raise _custom_error(record, "but the target's stream has its own metadata", drop)
+            return False
+        if self._custom_metadata is None and (self._is_transformed or not self._keeps_versions):
+            keep = named("keep_custom", "custom_metadata='keep'")
+            problem = "which may not fit its changed or renumbered events"
+            raise _custom_error(record, problem, keep + " or " + drop)
+        return True
 
     def _needs_beginning(self, record: StreamRecord, target: Stream | None) -> bool:
         if not self._keeps_versions or record.state == "tombstoned":
@@ -275,7 +286,7 @@ def _check_manage(store: pyesdb.Store, stream: str) -> None:
     except pyesdb.AccessDenied as error:
         error.add_note(
             "Tombstones, limits and custom metadata need that right. Nothing was stored. --limits "
-            "drop omits limits, and --no-keep-versions (keep_versions=False) custom metadata."
+            "drop omits limits, and --custom-metadata drop omits custom metadata."
         )
         raise
 
@@ -300,6 +311,14 @@ def _snapshot_error(record: StreamRecord, problem: str, remedy: str) -> pyesdb.R
     return pyesdb.RequestError(
         f"A snapshot is the only record of the first {record.first_version:,} events of stream "
         f"{record.stream!r}. {problem}. Nothing was stored. " + named("has_remedy", remedy)
+    )
+
+
+def _custom_error(record: StreamRecord, problem: str, remedy: str) -> pyesdb.RequestError:
+    return pyesdb.RequestError(
+        f"Stream {record.stream!r} has custom metadata, {problem}. Nothing was stored. Add "
+        + remedy
+        + "."
     )
 
 

@@ -130,7 +130,8 @@ class Cells:
 
     def __init__(self, raw: bytes, new_id: NewId) -> None:
         self.new_id = new_id
-        fields = {normalise_name(name): value for name, value in decode_fields(raw).items()}
+        self._spelled = decode_fields(raw)
+        fields = {normalise_name(name): value for name, value in self._spelled.items()}
         self.names = set(fields)
         """The names of all fields, including those that are null."""
         self._fields = {name: value for name, value in fields.items() if bytes(value) != b"null"}
@@ -139,7 +140,10 @@ class Cells:
     def list_unread(self, derived: str) -> tuple[str, ...]:
         """List the fields that have a value and were not read, except the words in `derived`."""
         names = self._fields.keys() - self._read_names - _to_names(derived)
-        return tuple(sorted(name for name in names if bytes(self._fields[name]) not in _EMPTY))
+        unread = {name for name in names if bytes(self._fields[name]) not in _EMPTY}
+        if not unread:
+            return ()
+        return tuple(name for name in self._spelled if normalise_name(name) in unread)
 
     def value(self, *names: str) -> Json:
         """Decode the first of these fields that exists. Return None if none does."""

@@ -27,6 +27,7 @@ def copy_events(
     keep_versions: bool | None = None,
     keep_created: bool | None = None,
     limits: Literal["keep", "drop"] | None = None,
+    custom_metadata: Literal["keep", "drop"] | None = None,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
@@ -61,6 +62,8 @@ def copy_events(
             a `select` or a `transform`.
         keep_created: Whether the events keep their `created`; see `import_events`.
         limits: Whether streams "keep" or "drop" their limits; see `import_events`.
+        custom_metadata: Whether streams "keep" or "drop" their custom metadata. By default they
+            keep it. It is required if such a stream is renumbered, or with a `transform`.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (position, head) of `source`.
 
@@ -90,6 +93,7 @@ def copy_events(
         keep_versions=keep_versions,
         keep_created=keep_created,
         limits=limits,
+        custom_metadata=custom_metadata,
         is_transformed=transform is not None,
     )
 

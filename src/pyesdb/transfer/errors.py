@@ -19,10 +19,11 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
     def suggest(self, obstacles: list[str], options: dict[str, Any]) -> None:
         """Add a table's obstacles to this error, and the arguments that would remove them."""
         self.options = options
-        listed = " ".join(f"({number}) {text}" for number, text in enumerate(obstacles, 1))
         call = "Call import_tenants(), and add" if "store_by" in options else "Add"
         arguments = ", ".join(f"{name}={value!r}" for name, value in options.items())
-        text = f"{str(self).rstrip('.')}. Nothing was stored. {listed}"
+        text = f"{str(self).rstrip('.')}. Nothing was stored."
+        for number, obstacle in enumerate(obstacles, 1):
+            text += f" ({number}) " + obstacle
         self.args = (text + advice(f" {call} {arguments}.", "add_options"),)
 
 

@@ -43,6 +43,7 @@ def import_events(
     keep_versions: bool | None = None,
     keep_created: bool | None = None,
     limits: Literal["keep", "drop"] | None = None,
+    custom_metadata: Literal["keep", "drop"] | None = None,
     dry_run: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
@@ -90,6 +91,8 @@ def import_events(
             difference is refused. This needs the right `manage`. False dates the events today.
         limits: Whether the streams of an export "keep" or "drop" their `max_age` and `max_count`.
             It is required if a stream has one that the target lacks.
+        custom_metadata: Whether the streams of an export "keep" or "drop" their custom metadata.
+            By default they keep it. It is required if such a stream is renumbered.
         dry_run: Read the whole file and compare it with the target, but store and create nothing.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (steps done, steps total). Reading is the first half of the steps.
@@ -127,10 +130,11 @@ def import_events(
                 keep_created=bool(keep_created),
                 snake_case=snake_case,
             )
-            if (keep_versions or limits == "keep") and not isinstance(events, ExportFile):
+            needs_export = keep_versions or "keep" in (limits, custom_metadata)
+            if needs_export and not isinstance(events, ExportFile):
                 raise pyesdb.RequestError(
-                    "Versions and limits can be kept only for an export of pyesdb. Nothing was "
-                    "stored. Import this file without that option."
+                    "Versions, limits and custom metadata can be kept only for an export of "
+                    "pyesdb. Nothing was stored. Import this file without that option."
                 )
             reader = _to_reader(store, events, source_id, thorough=thorough)
             transfer = engine.Transfer(
@@ -141,6 +145,7 @@ def import_events(
                 keep_versions=keep_versions,
                 keep_created=keep_created,
                 limits=limits,
+                custom_metadata=custom_metadata,
                 is_continued=isinstance(reader, TableDump) and reader.is_continued,
             )
             try:

@@ -29,7 +29,7 @@ DERIVED_FIELDS = (
     "position commit commit_position prepare_position link retry_count system_metadata "
     "original_event original_position original_stream_id original_event_number is_resolved "
     "id is_meta_data is_link_meta_data link_meta_data position_event_number position_stream_id "
-    "title author summary links"
+    "title author summary links created_epoch"
 )
 """The fields of an event or its wrapper that repeat other fields, or describe how it was read."""
 

@@ -4,7 +4,6 @@ Only what is certainly wrong is refused. Global numbers are often assigned befor
 blocks, so they count only where the versions do not decide.
 """
 
-import warnings
 from collections import defaultdict
 from hashlib import blake2b
 
@@ -39,13 +38,12 @@ _decode = msgspec.json.Decoder(_Stream).decode
 class OrderCheck:
     """Checks the rows of one file, separately for each target store. It must be closed."""
 
-    def __init__(self, layout: Layout, *, keep_created: bool = False, warns: bool = True) -> None:
+    def __init__(self, layout: Layout, *, keep_created: bool = False) -> None:
         self._keep_created = keep_created
         self._layout = layout
         self._streams = SpillingMap[bytes, bytes](_STREAMS_IN_MEMORY)
         self._positions: dict[str | None, int] = {}
         self._times = defaultdict[str | None, CreatedTimes](CreatedTimes)
-        self._has_warned = not warns
         self.warnings: tuple[str, ...] = ()
         """For the import's result."""
 
@@ -79,9 +77,8 @@ class OrderCheck:
 
     def _warn_of_falling_position(self, row: Row, store: str | None) -> None:
         last, position = self._positions.get(store), row.numbers.position
-        if last is None or position is None or position >= last or self._has_warned:
+        if last is None or position is None or position >= last or self.warnings:
             return
-        self._has_warned = True
         column = self._layout.column_of(row.numbers.fields[2])
         warning = (
             f"{column} {position} comes after {last}, and the versions are ignored. The import "
@@ -110,34 +107,28 @@ class OrderCheck:
             first, complete_to = last.first, last.complete_to + (version == last.complete_to + 1)
             if version <= last.version:
                 is_repeated = version == last.version or first <= version <= last.complete_to
-                self._on_lower_version(row, last, store, is_repeated=is_repeated)
+                if is_repeated:  # an unsorted dump needs another remedy
+                    self._check_position(row, store)
+                raise self._to_version_error(row, last, is_repeated=is_repeated)
         self._streams.put(key, _encode(_Stream(line, row.tenant, version, first, complete_to)))
 
-    def _on_lower_version(
-        self, row: Row, last: _Stream, store: str | None, *, is_repeated: bool
-    ) -> None:
+    def _to_version_error(
+        self, row: Row, last: _Stream, *, is_repeated: bool
+    ) -> pyesdb.InvalidEvent:
         numbers = row.numbers
         stream, version, position = map(self._layout.column_of, numbers.fields)
         problem = (
             f"{version} {numbers.version} comes after {last.version} (line {last.line}) in "
             f"{row.stream!r}"
         )
-        if not is_repeated or (numbers.are_unique and numbers.position is None):
-            order = f"{stream}, {version}"
-            if numbers.position is not None:
-                order = position if version == position else self._order_by(row, position)
-            if numbers.fields == _WITHOUT_VERSIONS:
-                raise _unsorted_error(f"{problem}, so the stream would get a wrong order", order)
-            raise _falling_version_error(problem, self._layout.column_of("version"), order)
-        self._check_position(row, store)
-        if not self._has_warned:
-            self._has_warned = True
-            warnings.warn(
-                f"The file repeats versions: {problem}. The import keeps the order of the file. "
-                "Check that no rows occur twice, and that no two streams have the same name.",
-                UserWarning,
-                stacklevel=2,
-            )
+        if is_repeated and not (numbers.are_unique and numbers.position is None):
+            return _repeated_version_error(problem, self._layout.column_of("version"))
+        order = f"{stream}, {version}"
+        if numbers.position is not None:
+            order = position if version == position else self._order_by(row, position)
+        if numbers.fields == _WITHOUT_VERSIONS:
+            return _unsorted_error(f"{problem}, so the stream would get a wrong order", order)
+        return _falling_version_error(problem, self._layout.column_of("version"), order)
 
     def _check_position(self, row: Row, store: str | None) -> None:
         last, position = self._positions.get(store), row.numbers.position
@@ -183,6 +174,18 @@ class OrderCheck:
 def _unsorted_error(problem: str, order: str) -> pyesdb.InvalidEvent:
     return pyesdb.InvalidEvent(
         f"{problem}: " + named("sort_events", f"sort the events, in SQL with ORDER BY {order}")
+    )
+
+
+def _repeated_version_error(problem: str, column: str) -> pyesdb.InvalidEvent:
+    remedy = "If these are different events of one stream, add "
+    return pyesdb.InvalidEvent(
+        f"{problem}, so it is repeated. Check for rows that occur twice. "
+        + named("has_remedy", remedy)
+        + named("ignore_column", "ignore_columns=[")
+        + repr(column)
+        + named("end_of_list", "]")
+        + "."
     )
 
 

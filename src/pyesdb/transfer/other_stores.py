@@ -1,7 +1,7 @@
 """Reads events from the table dumps, clients and APIs of other event stores.
 
 Each store is recognised by the names of its fields. Fields that pyesdb does not have are kept in
-the metadata, or left out. The import names those that hold more than the position of the event.
+the metadata, or left out if they only describe the old store. Any other field needs an option.
 """
 
 from collections.abc import Callable, Iterable
@@ -127,7 +127,7 @@ class ForeignFormat(NamedTuple):
     """Separated by spaces."""
     read: Callable[[Cells], Row]
     derived: str = ""
-    """Other fields that may be left out without a warning."""
+    """Other fields that may be left out without an option."""
     time_field: str = "time"
 
     def row(self, raw: bytes, new_id: NewId) -> Row:
@@ -154,7 +154,13 @@ FOREIGN_FORMATS = (
         _read_axon,
         time_field="time_stamp",
     ),
-    ForeignFormat("Marten", "seq_id stream_id type data", _read_marten, time_field="timestamp"),
+    ForeignFormat(
+        "Marten",
+        "seq_id stream_id type data",
+        _read_marten,
+        "mt_dotnet_type is_archived",
+        "timestamp",
+    ),
     *(
         ForeignFormat("KurrentDB", fields, read_kurrent, DERIVED_FIELDS, "created")
         for fields in (

@@ -97,7 +97,7 @@ class Sample:
     def _try_layout(self, layout: Layout, build_reader: Callable[[Layout], Read]) -> list[str]:
         """Return the first problem of each kind."""
         problems: dict[str, str] = {}
-        with suppress(InvalidExport), closing(OrderCheck(layout, warns=False)) as order:
+        with suppress(InvalidExport), closing(OrderCheck(layout)) as order:
             read = build_reader(layout)
             for line, raw in self._rows:
                 try:
