@@ -250,3 +250,49 @@ def test_too_many_columns_get_a_short_refusal(store: pyesdb.Store, form: str) ->
     with pytest.raises(InvalidExport, match="at most 2,000 columns") as raised:
         load(store, texts[form])
     assert len(str(raised.value)) < 200
+
+
+LOGS = {
+    "JSON": '{"type":"A","tags":["c:1"],"data":{}}\n{"type":"B","tags":["c:1"],"data":{}}\n',
+    "two fields": '{"type":"A","data":{}}\n{"type":"B","data":{}}\n',
+    "CSV": "type,data\nA,{}\nB,{}\n",
+    "table": 'id,event_type,payload,tags,user\n1,A,{},"{c:1}",ada\n2,B,{},"{c:1}",bob\n',
+}
+
+
+@pytest.mark.parametrize("form", LOGS)
+def test_a_log_without_streams_is_imported_once(store: pyesdb.Store, form: str) -> None:
+    with pytest.raises(InvalidExport, match="without a stream") as raised:
+        load(store, LOGS[form])
+    options = raised.value.options
+    assert options
+    assert options["columns"]["stream"] == ""
+    for _ in range(2):
+        events = load(store, LOGS[form], **options)
+        assert [(event.stream, event.type) for event in events] == [
+            ("$events", "A"),
+            ("$events", "B"),
+        ]
+
+
+def test_a_column_that_may_be_the_stream_is_not_passed_over(store: pyesdb.Store) -> None:
+    with pytest.raises(InvalidExport, match="without a stream") as raised:
+        load(store, "order_no,type,data\n7,A,{}\n")
+    assert (raised.value.options or {})["columns"] == {"stream": "COLUMN"}
+
+
+@pytest.mark.parametrize(
+    ("text", "columns", "problem"),
+    [
+        ("position,type\n2,A\n1,B\n", {"stream": ""}, "ORDER BY position"),
+        ("stream,type\ns,A\n", {"stream": ""}, "would both be"),
+        ("stream,type\ns,A\n", {"type": ""}, "Name one column"),
+        ("kind,type\ns,A\n", {"stream": ["kind", ""]}, "Name one column"),
+    ],
+)
+def test_an_empty_column_hides_no_mistake(
+    store: pyesdb.Store, text: str, columns: dict[str, Any], problem: str
+) -> None:
+    with pytest.raises(pyesdb.RequestError, match=problem):
+        load(store, text, columns=columns)
+    assert store.stats().position == 0

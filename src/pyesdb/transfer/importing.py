@@ -72,7 +72,8 @@ def import_events(
         columns: Maps fields of an event to the file's columns, as in {"stream": "aggregate_id"}.
             The fields are stream, type, data, data_base64, metadata, tags, content_type, id, time,
             created, version and position. A list of columns for the stream is joined with "-".
-            A column may be a path into JSON, such as "payload.order_id".
+            A column may be a path into JSON, such as "payload.order_id". With
+            {"stream": ""}, the events get no stream.
         ignore_columns: The columns to leave out.
         metadata_columns: The columns to add to each event's metadata, under their names.
         data_columns: The columns that form each event's data, if the file has no data.

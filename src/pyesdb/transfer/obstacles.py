@@ -22,7 +22,7 @@ from pyesdb.transfer.cells import (
     parse_time,
     to_year_first,
 )
-from pyesdb.transfer.layout import FIELDS, TIME_FIELDS, Layout, to_store_id
+from pyesdb.transfer.layout import FIELDS, NO_COLUMN, TIME_FIELDS, Layout, to_store_id
 from pyesdb.transfer.other_stores import find_format
 
 _USUAL_NAMES = {
@@ -50,6 +50,9 @@ _PREFIX = "tenant-"
 def is_table_of_events(names: Collection[str], layout: Layout) -> bool:
     """Whether these columns probably hold events, although no format has their names."""
     present = set(map(normalise_name, layout.add_paths(names)))
+    present.discard(NO_COLUMN)
+    if present == {"type", "data"}:
+        return True
     named = map(normalise_name, layout.named_columns)
     main_fields = [{field, *_USUAL_NAMES[field].split()} for field in ("stream", "type", "data")]
     is_usual = sum(not present.isdisjoint(usual) for usual in main_fields) > 1
@@ -71,7 +74,7 @@ class Obstacles:
         self._requested, self._rows = layout, rows
         names = layout.add_paths(names)
         self._names = [name for name in dict.fromkeys(map(normalise_name, names)) if name]
-        if not set(map(normalise_name, layout.named_columns)).issubset(self._names):
+        if not set(map(normalise_name, layout.named_columns)) <= {*self._names, NO_COLUMN}:
             return  # an option is mistyped, so added options would not help
         is_own_table = self._is_own_table()
         if "specversion" in self._names:
@@ -114,12 +117,18 @@ class Obstacles:
         free = [name for name in self._names if not layout.has_option_for(name)]
         columns = self._guess_fields(free)
         free = [name for name in free if name not in columns.values()]
+        if columns.get("stream") == _UNKNOWN and self._is_plain_log(columns, free):
+            columns["stream"] = NO_COLUMN
+        self._explain_missing_fields(columns)
         sources = layout.columns | columns
         options: dict[str, Any] = {f: name for f, name in columns.items() if name != f}
         needs_options = bool(options or free or self.options)
         if needs_options and columns.get("data") == "data" and self._has_json_as_text("data"):
             options["data"] = "data"
-        if guesses := [f"{name!r} is `{f}`" for f, name in options.items() if name != _UNKNOWN]:
+        known = {
+            field: name for field, name in options.items() if name not in (_UNKNOWN, NO_COLUMN)
+        }
+        if guesses := [f"{name!r} is `{field}`" for field, name in known.items()]:
             self.texts.append(f"The columns must be named. Probably {', '.join(guesses)}.")
         if kind := self._find_kind_of_stream(sources["stream"], free):
             self.texts.append(f"Two kinds of {kind!r} may share an id, so both name the stream.")
@@ -145,10 +154,6 @@ class Obstacles:
             if column := next((name for name in unused if self._fits(field, name)), ""):
                 columns[field] = column
             elif field in ("stream", "type"):
-                self.texts.append(
-                    f"No column is known as the {field}: replace {_UNKNOWN} with it, or with a "
-                    "path into JSON, such as payload.id."
-                )
                 columns[field] = _UNKNOWN
         if not self._has_data(self._requested.columns | columns):
             for name in free:
@@ -156,6 +161,22 @@ class Obstacles:
                 if is_object and name not in columns.values() and self._fits("data", name):
                     return columns | {"data": name}
         return columns
+
+    def _is_plain_log(self, columns: dict[str, str], free: list[str]) -> bool:
+        """Whether a table probably has no streams: it has tags, or no sign of an aggregate."""
+        return "tags" in columns or not (free or "version" in columns)
+
+    def _explain_missing_fields(self, columns: dict[str, str]) -> None:
+        for field, name in columns.items():
+            if name == _UNKNOWN:
+                self.texts.append(
+                    f"No column is known as the {field}: replace {_UNKNOWN} with it, or with a "
+                    "path into JSON, such as payload.id."
+                )
+            elif name == NO_COLUMN:
+                self.texts.append("If the data has the stream, name its path, such as payload.id.")
+        if columns.get("stream") in (_UNKNOWN, NO_COLUMN):
+            self.texts.append("An empty name imports the events without a stream.")
 
     def _has_data(self, sources: Collection[str]) -> bool:
         return bool(self._requested.data_columns) or "data" in sources or "data_base64" in sources

@@ -14,6 +14,7 @@ import pyesdb
 from pyesdb.model.error_text import named
 from pyesdb.transfer.cells import Numbers, Row
 from pyesdb.transfer.created import CreatedTimes
+from pyesdb.transfer.export_format import EVENTS
 from pyesdb.transfer.layout import Layout
 from pyesdb.transfer.spool import SpillingMap
 
@@ -66,6 +67,8 @@ class OrderCheck:
         if is_own_table and version is None and position is not None:
             version = position  # nothing else confirms the order of the stream
             row = replace(row, numbers=Numbers(version, position, _WITHOUT_VERSIONS))
+        if layout.lacks_streams:  # the whole log has one order
+            row = replace(row, stream=EVENTS)
         if row.stream is not None and (version is not None or row.tenant != store):
             self._check_stream(row, line, store)
         if version is None:
@@ -123,7 +126,7 @@ class OrderCheck:
         )
         if is_repeated and not (numbers.are_unique and numbers.position is None):
             return _repeated_version_error(problem, self._layout.column_of("version"))
-        order = f"{stream}, {version}"
+        order = f"{stream}, {version}" if stream else version
         if numbers.position is not None:
             order = position if version == position else self._order_by(row, position)
         if numbers.fields == _WITHOUT_VERSIONS:
@@ -168,6 +171,8 @@ class OrderCheck:
             return column
         stream, version, _ = map(self._layout.column_of, row.numbers.fields)
         stream = ", ".join(filter(None, (self._layout.store_by, stream)))
+        if not stream:
+            return version
         return f"max({column}) OVER (PARTITION BY {stream} ORDER BY {version}), {stream}, {version}"
 
 
