@@ -122,7 +122,7 @@ def test_another_kind_of_file_is_refused_by_name(two: Two, tmp_path: Path, name:
     if name == "newer version":
         export_events(two[0], tmp_path / "e")
         exported = (tmp_path / "e").read_bytes()
-        content = exported.replace(b'{"pyesdb_export":1', b'{"pyesdb_export":2')
+        content = exported.replace(b'{"pyesdb_export":1', b'{"pyesdb_export":4')
     (tmp_path / "x.gz").write_bytes(content)
     with pytest.raises(InvalidExport, match=r"x\.gz"):
         import_events(two[1], tmp_path / "x.gz")

@@ -136,12 +136,3 @@ def test_event_classes_select_events_but_typed_handles_do_not_modify_imported_ev
         imported = [(event.body, event.tags, event.metadata) for event in target.read("s")]
         assert imported == [(Issued(1), (), {})] * 2
         assert len(db.copy_store("source", "copy", select=issued).read("s").to_list()) == 2
-
-
-def test_the_first_copy_warns_that_subscriptions_stay_behind(two: Two) -> None:
-    a, b = two
-    fill(a)
-    a.save_subscription("mail", select.everything)
-    with pytest.warns(UserWarning, match="subscriptions of store 'a' .'mail'. stay behind"):
-        copy_events(a, b)
-    assert copy_events(a, b).events == 0

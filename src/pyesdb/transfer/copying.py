@@ -1,6 +1,5 @@
 """`copy_events` copies events directly from one store to another."""
 
-import warnings
 from collections.abc import Callable
 from typing import Literal
 
@@ -28,6 +27,7 @@ def copy_events(
     keep_created: bool | None = None,
     limits: Literal["keep", "drop"] | None = None,
     custom_metadata: Literal["keep", "drop"] | None = None,
+    subscriptions: Literal["leave"] | None = None,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
@@ -36,7 +36,6 @@ def copy_events(
     Hidden events (truncated, expired, or in a deleted stream) are left out. A later deletion in
     `source` is not carried over to `target`. It keeps what `import_events` keeps of an export,
     and checks all events before it stores one. Meanwhile they wait in a temporary file.
-    Subscriptions are not copied, and the first copy from a store that has some warns of that.
 
     If one store was restored or copied from the other, a copy without `select`, `after` and
     `transform` leaves out the events that both have. If `target` has lost some of them, the copy
@@ -64,11 +63,13 @@ def copy_events(
         limits: Whether streams "keep" or "drop" their limits; see `import_events`.
         custom_metadata: Whether streams "keep" or "drop" their custom metadata. By default they
             keep it. It is required if such a stream is renumbered, or with a `transform`.
+        subscriptions: "leave" accepts that `target` lacks the subscriptions of `source`, so its
+            consumers handle the events again. Only the first copy needs it.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (position, head) of `source`.
 
     Raises:
-        RequestError: Both are the same store.
+        RequestError: Both are the same store, or the copy needs one of the choices above.
         SourceConflict: The source's name was used for other events, or the target has events that
             a restore has removed from the source.
         TrackingConflict: Another copy or import of the source is running.
@@ -83,8 +84,6 @@ def copy_events(
         select = source.resolve(select)
     reader = StoreEvents(source, select, after, before, transform)
     target = target.plain()
-    if not (after or target.tracked(source_id or reader.names[0])):
-        _warn_of_subscriptions(source)
     transfer = engine.Transfer(
         target,
         reader,
@@ -94,6 +93,7 @@ def copy_events(
         keep_created=keep_created,
         limits=limits,
         custom_metadata=custom_metadata,
+        subscriptions=subscriptions,
         is_transformed=transform is not None,
     )
 
@@ -109,17 +109,6 @@ def copy_events(
     if on_progress is not None:
         on_progress(*reader.progress())
     return result
-
-
-def _warn_of_subscriptions(source: pyesdb.Store) -> None:
-    if names := [subscription.name for subscription in source.subscriptions()]:
-        warnings.warn(
-            f"The subscriptions of store {source.id!r} ({', '.join(map(repr, names)):.200}) stay "
-            "behind. Consumers of the target handle the copied events again, with other effect "
-            "ids. To move a store, freeze it, back it up, and restore the backup.",
-            UserWarning,
-            stacklevel=3,
-        )
 
 
 def _bind_source_id(target: pyesdb.Store, source_id: str, origin: str) -> None:

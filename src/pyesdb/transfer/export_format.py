@@ -17,10 +17,13 @@ import pyesdb
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import Json, JsonDict
 from pyesdb.model.formats.json_text import escape_separators
+from pyesdb.model.selectors import find_schedule_stream
 
 VERSION = 1
 WITH_STREAMS = 2
 """The version of an export that has `stream_records`. Others stay readable for older releases."""
+WITH_SUBSCRIPTIONS = 3
+"""The version of an export whose header names subscriptions. It may have `stream_records` too."""
 LINE_BYTES_MAX = 4 << 20
 """A line fits an event of 1 MiB and its names, even as base64 or with every quote escaped."""
 JSON = encoding.JSON
@@ -53,6 +56,8 @@ class Header(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     head: int
     source: str
     continues: tuple[EarlierSource, ...] = ()
+    subscriptions: tuple[str, ...] = ()
+    """The names of the store's subscriptions, which the export lacks."""
 
 
 class Trailer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -114,6 +119,15 @@ def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> Header:
     )
     identity = info.store_id, info.incarnation, info.created
     return Header(VERSION, *identity, clauses, 0, 0, to_name(info.store_id, info), earlier)
+
+
+def list_subscriptions(store: pyesdb.Store) -> tuple[str, ...]:
+    """Return the names of the subscriptions. Schedules are omitted, because they repeat no tick."""
+    return tuple(
+        subscription.name
+        for subscription in store.subscriptions()
+        if find_schedule_stream(subscription.select.clauses) is None
+    )
 
 
 def selector_to_plain(select: pyesdb.Selector | None) -> list[Json] | None:

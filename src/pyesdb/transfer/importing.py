@@ -44,6 +44,7 @@ def import_events(
     keep_created: bool | None = None,
     limits: Literal["keep", "drop"] | None = None,
     custom_metadata: Literal["keep", "drop"] | None = None,
+    subscriptions: Literal["leave"] | None = None,
     dry_run: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
@@ -94,6 +95,8 @@ def import_events(
             It is required if a stream has one that the target lacks.
         custom_metadata: Whether the streams of an export "keep" or "drop" their custom metadata.
             By default they keep it. It is required if such a stream is renumbered.
+        subscriptions: "leave" accepts that the target lacks the exported store's subscriptions, so
+            its consumers handle the events again. Only a source's first import needs it.
         dry_run: Read the whole file and compare it with the target, but store and create nothing.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (steps done, steps total). Reading is the first half of the steps.
@@ -147,6 +150,7 @@ def import_events(
                 keep_created=keep_created,
                 limits=limits,
                 custom_metadata=custom_metadata,
+                subscriptions=subscriptions,
                 is_continued=isinstance(reader, TableDump) and reader.is_continued,
             )
             try:

@@ -69,6 +69,10 @@ class EventSource(ABC):
     def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position."""
 
+    def list_subscriptions(self) -> tuple[str, ...]:
+        """Return the names of the source's subscriptions, which no transfer carries."""
+        return ()
+
     def on_stored(self, position: int) -> None:  # noqa: B027  (ids are usually sufficient proof)
         """Called at the end, when everything up to a position is stored."""
 
@@ -81,7 +85,7 @@ class ExportFile(EventSource):
         self.first = _crlf_to_lf(first)
         self._allow_partial = allow_partial
         self.header = self._decode(export_format.decode_header, first)
-        if self.header.pyesdb_export not in (export_format.VERSION, export_format.WITH_STREAMS):
+        if not 1 <= self.header.pyesdb_export <= export_format.WITH_SUBSCRIPTIONS:
             raise lines.invalid(_NEWER_EXPORT)
         self.names, self.continues = (self.header.source,), self.header.continues
         self.after = self.header.after
@@ -100,6 +104,10 @@ class ExportFile(EventSource):
             return records
         self._raw_lines = iter(())
         return []  # the last stream may lack a part of its snapshot
+
+    def list_subscriptions(self) -> tuple[str, ...]:
+        """See `EventSource`."""
+        return self.header.subscriptions
 
     def check_rest(self) -> None:
         """Raise InvalidExport if the unread lines and the trailer show that the file is damaged."""
@@ -209,6 +217,10 @@ class StoreEvents(EventSource):
     def read_records(self) -> list[StreamRecord]:
         """Read the selected streams."""
         return read_records(self._store, self._select)
+
+    def list_subscriptions(self) -> tuple[str, ...]:
+        """See `EventSource`."""
+        return export_format.list_subscriptions(self._store)
 
     def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position, up to the current head."""
