@@ -27,6 +27,7 @@ KINDS: dict[str, Kind] = {
     "name": "list of text",
     "allow_origin": "list of text",
     "insecure": "bool",
+    "open": "bool",
     "processes": "int",
     "log": "log format",
     "log_level": "log level",
