@@ -87,10 +87,35 @@ def test_a_store_that_keeps_its_id_is_live(db: Any, tmp_path: Path) -> None:
     db.restore_backup(tmp_path / "acme.backup", as_="acme").append("s", NewEvent("Paid"))
 
 
-def test_a_store_that_is_recovered_under_another_id_is_live(db: Any) -> None:
+@pytest.mark.parametrize("way", ["removed", "set back", "set back and redacted"])
+def test_a_store_that_is_recovered_under_another_id_is_frozen(
+    db: Any, tmp_path: Path, way: str
+) -> None:
     create_served(db)
+    db.update_store("acme", allow_redaction=True)
+    db.backup_store("acme", tmp_path / "acme.backup")
+    if way == "removed":
+        db.remove_store("acme")
+    else:
+        db.restore_backup(tmp_path / "acme.backup", replace=True)
+    if way == "set back and redacted":
+        db.store("acme").redact(1, whole_data=b'"*"', reason="ticket 7", elsewhere_ok=True)
+    copy = db.recover_store("acme", as_="acme-2")
+    with pytest.raises(pyesdb.StoreFrozen):
+        copy.append("s", NewEvent("Paid"))
+    db.thaw_store("acme-2")
+    assert copy.append("s", NewEvent("Paid")).version == 1
+
+
+@pytest.mark.parametrize("as_", [None, "acme", "acme-2"])
+def test_a_store_is_recovered_live_under_its_id_or_without_subscriptions(
+    db: Any, as_: str | None
+) -> None:
+    acme = create_served(db)
+    if as_ == "acme-2":
+        acme.remove_subscription("payments")
     db.remove_store("acme")
-    assert db.recover_store("acme", as_="acme-2").append("s", NewEvent("Paid")).version == 1
+    assert db.recover_store("acme", as_=as_).append("s", NewEvent("Paid")).version == 1
 
 
 def test_a_live_copy_stays_live_if_it_is_set_back_to_its_source(db: Any, tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ The records come from the live and the removed stores of the same tenant that ha
 or the target's id. Other copies do not count, because a test copy may have been anonymized.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 import msgspec
@@ -21,7 +21,7 @@ from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.offline import draft_erasure, unpacking
 from pyesdb.engine.store.offline.draft_erasure import Erasures
-from pyesdb.engine.store.reader import open_file
+from pyesdb.engine.store.reader import Reader, open_file
 from pyesdb.model.continuous_backup import ErasureCounts, Undo
 from pyesdb.model.durations import LAST_US, to_datetime
 from pyesdb.model.error_text import named
@@ -96,14 +96,21 @@ def read_store(node: Node, record: c.Record) -> Erasures:
     """Read the records of a live or a removed store, also if only other nodes have it."""
     if record.ready:
         return read_live(node, record, draft_erasure.read_erasures)
+    return read_removed(node, record, draft_erasure.read_erasures)
+
+
+def read_removed[T](node: Node, record: c.Record, read: Callable[[Reader], T]) -> T:
+    """Read a store in the trash, also if only other nodes have it."""
     keys = node.keys.of(record.store_id)
     path = reconcile.trash_folder(node, record) / "store.db"
     if node.replication is None or path.exists():
-        return draft_erasure.read_file(path, keys)
+        with open_file(path, keys) as reader:
+            return read(reader)
     with staging.new_draft(node, record.store_id) as draft:
         node.replication.fetch_removed(record.store_id, record.incarnation, 0, draft.file)
         unpacking.unpack(draft.file, node.replica_keys.find(record), record.key)
-        return draft_erasure.read_file(draft.file, keys)
+        with open_file(draft.file, keys) as reader:
+            return read(reader)
 
 
 def repeat(path: Path, keys: Keys, later: Erasures, *, undo: Undo = False) -> ErasureCounts:

@@ -17,6 +17,7 @@ from pyesdb.engine.node.lifecycle import stores
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.offline import commit, draft_erasure
+from pyesdb.engine.store.reading.answers import has_subscriptions
 from pyesdb.model.calls.administration import RecoverStore, RestoreBackup
 from pyesdb.model.errors import PyesdbError, Unavailable
 
@@ -26,20 +27,29 @@ def recover_store(context: RequestContext, request: RecoverStore) -> str:
     node = context.node
     target = request.as_ or request.store_id
     record = trash.find_trashed(node, request.store_id)
-    if record is None or not _lacks_records(node, record, request):
+    if record is None:
         return stores.recover_store(context, request)
+    frozen = record.frozen or (target != record.store_id and _may_have_subscriptions(node, record))
+    if not _lacks_records(node, record, request):
+        return stores.recover_store(context, request, frozen=frozen)
     stores.check_own_past(context, record.store_id, record.histories[-1].key)
     if not stores.is_id_free(node, target, context.default):
         raise stores.target_taken_error(target, context.default)
     with staging.new_draft(node, record.store_id) as draft:
         _write_backup(node, record, draft.file)
-        restore = RestoreBackup(
-            draft.file, target, record.frozen, undo_erasures=request.undo_erasures
-        )
+        restore = RestoreBackup(draft.file, target, frozen, undo_erasures=request.undo_erasures)
         restore_backup(context, restore)
     with first_event.suspend_request():
         trash.erase_from_trash(node, record.store_id, record.incarnation, keep_backups=True)
     return target
+
+
+def _may_have_subscriptions(node: Node, record: Record) -> bool:
+    """Under another id such a store is a copy, so workers would repeat its tenant's effects."""
+    try:
+        return later_erasures.read_removed(node, record, has_subscriptions)
+    except PyesdbError, OSError:  # a damaged store must still be recoverable
+        return True
 
 
 def _lacks_records(node: Node, record: Record, request: RecoverStore) -> bool:
