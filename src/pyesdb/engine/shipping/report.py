@@ -55,6 +55,8 @@ class Report(msgspec.Struct, frozen=True):
     is_server: bool | None = None
     """Whether the shipper was a server; None before release 0.7.0. An extra run, as for a purge,
     keeps the previous value."""
+    bases_found: int = 0
+    """When the bucket last had the newest base of each store."""
 
     @property
     def usual_interval(self) -> int:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.node.backups.backup import settings_of
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.shipping import bases, folding
+from pyesdb.engine.shipping import bases, folding, objects
 from pyesdb.engine.shipping.bases import BaseOrder, WrittenBase
 from pyesdb.engine.shipping.history import PURGED, Change, Description, Point, Span
 from pyesdb.engine.shipping.local_stores import LocalStore, LocalStores
@@ -277,6 +277,10 @@ class RoundRunner:
         time, settings = self._event_time(position), settings_of(record, template)
         fields = time, record.store_id, record.created, settings
         description = Description(position, *fields, 0 if record.ready else record.removed)
+        if record.is_replacement and not (history and history.spans):
+            own = {old.incarnation for old in record.continues if old.store_id == record.store_id}
+            earlier = own.intersection(node.catalog.list_incarnations(record.store_id))
+            description = replace(description, replaces=tuple(sorted(earlier, reverse=True)))
         self.packer.changes.append(Change(record.incarnation, description))
         if not node.replication and store.was_removed_without_journal():
             self.packer.changes += self._to_gap(record.incarnation)
@@ -427,6 +431,23 @@ class RoundRunner:
         is_due = span is not None and bases.is_due(span, now, self._window_us)
         if span and is_due and store.state and self._options.is_home(store.record.incarnation):
             self._request_base(store, span.id)
+
+    def replace_missing_bases(self) -> bool:
+        """Begin a new span for each store whose newest base is gone. Return True if one is gone."""
+        names = set(self._view.bucket.names(objects.STORES))
+        is_missing = False
+        for key, store in self.stores.all.items():
+            span = self._find_usable_span(store)
+            is_own = store.record.ready and self._options.is_home(key)
+            if span and is_own and span.bases[-1].name not in names:
+                logger.warning(
+                    "The bucket has lost the base of store %s, which gets a new one. Check that no "
+                    "lifecycle rule deletes objects.",
+                    store.record.store_id,
+                )
+                self._request_base(store, "")
+                is_missing = True
+        return is_missing
 
     def _request_base(self, store: LocalStore, span_id: str) -> None:
         key = store.record.incarnation
