@@ -2,6 +2,7 @@
 
 import signal
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -95,6 +96,44 @@ def test_a_cluster_ships_before_a_set_back_and_freezes_copies(
                 assert other.copy_store(store_id, f"copy-{name}").info().status == "frozen"
                 live = other.copy_store(store_id, f"live-{name}", frozen=False)
                 live.append("s", NewEvent("E"))
+
+
+def test_a_cluster_that_is_lost_just_after_a_set_back_keeps_the_tenant(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    def has_base(incarnation: int) -> bool:
+        return any(w.since for w in operations.backup_windows(url) if w.incarnation == incarnation)
+
+    bucket, settings = tmp_path / "bucket", tmp_path / "pyesdb.toml"
+    url = bucket.as_uri()
+    settings.write_text('backup_round = "0.5s"\n')
+    nodes = [cluster.begin(name, "--config", str(settings), "--backup-to", url) for name in "abc"]
+    for node in nodes:
+        node.wait_until_ready()
+    wait_until_healthy(cluster.url("a"))
+    with pyesdb.open(cluster.address("a"), timeout=60) as db:
+        db.create_store("acme").append("s", NewEvent("E", b"first"))
+        until(lambda: any(window.since for window in operations.backup_windows(url, "acme")))
+        for name in "bc":  # any node may ship the store
+            with pyesdb.open(cluster.address(name), timeout=60) as other:
+                other.store("acme").append("s", NewEvent("E", name.encode()))
+                operations.restore_store(other, "acme", replace=True)
+                incarnation = other.store("acme").info().incarnation
+            until(partial(has_base, incarnation))
+        (folder,) = bucket.glob("*/stores")
+        incarnation = db.store("acme").info().incarnation
+        for number in range(incarnation + 1, incarnation + 200):
+            (folder / str(number)).touch()  # no base can be written below a file
+        operations.restore_store(db, "acme", replace=True)
+        until(lambda: operations.backup_windows(url, "acme")[-1].incarnation > incarnation)
+        for node in nodes:
+            node.stop(signal.SIGKILL)
+    assert operations.backup_windows(url, "acme")[-1].since is None
+    with pyesdb.open(":memory:") as target:
+        report = operations.restore_database(target, url)
+        assert not report.errors
+        assert texts_in(target.store("acme")) == ["first", "b", "c"]
+    assert any("before the set-back" in text for store in report.stores for text in store.warnings)
 
 
 @pytest.mark.long

@@ -208,7 +208,9 @@ def test_an_export_is_imported_whole(release: Release, name: str) -> None:
     expected = release.expected["stores"][name.partition(".")[0]]["visible"]
     limits = None if name.endswith(".ce") else "keep"
     with pyesdb.open(":memory:") as db:
-        import_events(db.store(), release.folder / "exports" / name, limits=limits)
+        import_events(
+            db.store(), release.folder / "exports" / name, limits=limits, subscriptions="leave"
+        )
         assert describe_visible(db.store()) == expected
 
 
@@ -216,7 +218,8 @@ def test_an_export_is_imported_whole(release: Release, name: str) -> None:
 def test_an_export_keeps_the_versions_deletions_and_snapshots_of_streams(release: Release) -> None:
     expected = release.expected["stores"]["default"]["streams"]
     with pyesdb.open(":memory:") as db:
-        import_events(db.store(), release.folder / "exports/default.jsonl", limits="keep")
+        export = release.folder / "exports/default.jsonl"
+        import_events(db.store(), export, limits="keep", subscriptions="leave")
         streams = {name: files.describe_stream(db.store().stream_info(name)) for name in expected}
         assert streams.pop("tombstoned")[2] == "tombstoned"  # its last version is not imported
         assert files.to_json(streams) == {name: expected[name] for name in streams}

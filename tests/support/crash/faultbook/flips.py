@@ -301,7 +301,7 @@ def export(scene: Scene) -> None:
             flip(path, place)
             scene.db.create_store("more")
             try:
-                import_events(scene.db.store("more"), path)
+                import_events(scene.db.store("more"), path, subscriptions="leave")
             except (InvalidExport, TruncatedExport) as error:
                 scene.tell(f"InvalidExport or TruncatedExport: names {named(error, path)}")
             else:
