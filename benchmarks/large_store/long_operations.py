@@ -89,7 +89,9 @@ def measure(folder: Path, only: Collection[str] = ()) -> Iterator[tuple[str, Cos
             ),
             "verify": store.verify,
             "export": partial(transfer.export_events, store, file),
-            "import": lambda: transfer.import_events(db.create_store("other"), file),
+            "import": lambda: transfer.import_events(
+                db.create_store("other"), file, subscriptions="leave"
+            ),
             "back up": partial(db.backup_store, "default", backup),
             "restore a backup": partial(db.restore_backup, backup, as_="other"),
             "copy the store": partial(db.copy_store, "default", "other"),

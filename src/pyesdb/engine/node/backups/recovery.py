@@ -46,6 +46,7 @@ def recover_store(context: RequestContext, request: RecoverStore) -> str:
 
 def _may_have_subscriptions(node: Node, record: Record) -> bool:
     """Under another id such a store is a copy, so workers would repeat its tenant's effects."""
+    stores.finish_removal(node, node.catalog.get(record.store_id))
     try:
         return later_erasures.read_removed(node, record, has_subscriptions)
     except PyesdbError, OSError:  # a damaged store must still be recoverable
