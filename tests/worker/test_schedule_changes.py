@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -20,7 +21,8 @@ from pyesdb.testing import FrozenClock, frozen_clock
 from pyesdb.worker import Tick, Worker
 from pyesdb.worker.cron import Cron
 from pyesdb.worker.schedules import Recurrence
-from tests.support.summaries import close_stores
+from tests.support.cluster.served import Served
+from tests.support.summaries import close_stores, run_until_quiet
 from tests.support.waiting import reaches
 from tests.support.worker.harness import Harness, result_of
 
@@ -176,20 +178,22 @@ def test_a_tick_without_an_offset_moves_to_the_nearest_time(
     assert billing.run(cron) == times
 
 
-@pytest.mark.parametrize("is_closed", [False, True])
 @pytest.mark.parametrize("before", [YEARLY, MONTHLY])
-def test_a_start_replaces_a_distant_tick(
-    rig: Harness, clock: FrozenClock, before: str, *, is_closed: bool
-) -> None:
+def test_a_start_replaces_a_distant_tick(rig: Harness, clock: FrozenClock, before: str) -> None:
     billing = Billing(rig, before)
-    if is_closed:
-        close_stores(rig.local_db)
     assert billing.run(DAILY) == []
     info = billing.store.subscription_info("billing")
     assert (info.deferred, info.next_deferred) == (1, at("01-10 03:00"))
     clock.set(at("01-12 00:00"))
     assert billing.run(DAILY) == ["01-10 03:00", "01-11 03:00"]
     assert billing.store.verify().ok
+
+
+def test_a_start_opens_a_closed_store_for_its_distant_tick(local: Harness) -> None:
+    billing = Billing(local, YEARLY)
+    close_stores(local.db)
+    run_until_quiet(local, billing.declare(DAILY))
+    assert billing.store.subscription_info("billing").next_deferred == at("01-10 03:00")
 
 
 def test_a_start_recalls_a_tick_that_another_release_has_moved_far(
@@ -384,6 +388,17 @@ def test_an_extra_tick_neither_moves_nor_is_skipped(
     billing.run_now()
     clock.set(at("01-11 03:30"))
     assert billing.run("0 4 * * *", **options) == ["01-10 00:00", "01-10 04:00"]
+
+
+@pytest.mark.slow
+def test_a_cluster_replaces_a_tick_and_runs_one_now(served: Served, tmp_path: Path) -> None:
+    with pyesdb.open(served.url(1), timeout=60) as db:
+        billing = Billing(Harness(db, served.url(0), tmp_path, is_async=False), YEARLY)
+        assert billing.run(DAILY) == []
+        billing.run_now()
+        assert billing.run(DAILY) == ["01-10 00:00"]
+        info = billing.store.subscription_info("billing")
+        assert (info.deferred, info.next_deferred) == (1, at("01-10 03:00"))
 
 
 def test_run_now_follows_a_renaming(local: Harness, clock: FrozenClock) -> None:
