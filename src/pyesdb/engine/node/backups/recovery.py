@@ -1,7 +1,8 @@
 """Recovers a store from the trash, without what its relatives have erased since.
 
 A removed store's file belongs to a log and to a backup, so it cannot change in place. If it lacks
-records, it is restored like a backup, as a new incarnation, and leaves the trash.
+records, or must lose its schedules under another id, it is restored like a backup, as a new
+incarnation, and leaves the trash.
 """
 
 from contextlib import suppress
@@ -16,10 +17,10 @@ from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.lifecycle import stores
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.store.offline import commit, draft_erasure
+from pyesdb.engine.store.offline import commit, draft_erasure, draft_schedules
 from pyesdb.engine.store.reading.answers import has_subscriptions
 from pyesdb.model.calls.administration import RecoverStore, RestoreBackup
-from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 
 
 def recover_store(context: RequestContext, request: RecoverStore) -> str:
@@ -30,8 +31,19 @@ def recover_store(context: RequestContext, request: RecoverStore) -> str:
     if record is None:
         return stores.recover_store(context, request)
     frozen = record.frozen or (target != record.store_id and _may_have_subscriptions(node, record))
-    if not _lacks_records(node, record, request):
-        return stores.recover_store(context, request, frozen=frozen)
+    if _lacks_records(node, record, request):
+        return _restore(context, request, record, frozen=frozen)
+    if target != record.store_id and _has_schedules(node, record):
+        with suppress(Corrupt):  # a damaged store returns with its pending ticks
+            return _restore(context, request, record, frozen=frozen)
+    return stores.recover_store(context, request, frozen=frozen)
+
+
+def _restore(
+    context: RequestContext, request: RecoverStore, record: Record, *, frozen: bool
+) -> str:
+    node = context.node
+    target = request.as_ or request.store_id
     stores.check_own_past(context, record.store_id, record.histories[-1].key)
     if not stores.is_id_free(node, target, context.default):
         raise stores.target_taken_error(target, context.default)
@@ -51,6 +63,13 @@ def _may_have_subscriptions(node: Node, record: Record) -> bool:
         return later_erasures.read_removed(node, record, has_subscriptions)
     except PyesdbError, OSError:  # a damaged store must still be recoverable
         return True
+
+
+def _has_schedules(node: Node, record: Record) -> bool:
+    try:
+        return bool(later_erasures.read_removed(node, record, draft_schedules.list_schedules))
+    except PyesdbError, OSError:
+        return False
 
 
 def _lacks_records(node: Node, record: Record, request: RecoverStore) -> bool:
