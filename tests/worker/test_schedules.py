@@ -342,14 +342,16 @@ def test_the_command_shows_the_next_time_and_a_late_tick(
     ticks = Ticks(local)
     worker = ticks.declare(tz="Europe/Berlin")
     assert [entry.lag for entry in worker.behind("billing")] == [1]
-    assert "schedule billing waits for no tick" in command(worker, "--status").out
+    assert "(0 3 * * *, Europe/Berlin) waits for no tick" in command(worker, "--status").out
     worker.run_until_idle()
     document = json.loads(command(worker, "--status", "--json").out)
     assert (document["name"], document["store"], document["lag"]) == ("billing", "t-a", 0)
     assert datetime.fromisoformat(document["next_due"]) == january(1, 2)
     output = command(ticks.declare("0 9 * * *", tz="Europe/Berlin"), "--status").out
     assert "all stores are up to date" in output
-    assert "schedule billing is next due at 2030-01-01 03:00 CET" in output
+    assert (
+        "schedule billing (0 9 * * *, Europe/Berlin) is next due at 2030-01-01 03:00 CET" in output
+    )
     clock.set(january(1))
     assert [entry.lag for entry in worker.behind("billing")] == [1]
     close_stores(local.db)
@@ -592,7 +594,7 @@ def test_a_store_with_only_ticks_is_free_for_an_imported_tenant(
         import_tenants(local.db, table, store_by="tenant", prefix="t-")
 
 
-def test_a_copy_of_an_earlier_state_gets_the_ticks_since_then(
+def test_a_copy_of_an_earlier_state_gets_no_tick_from_before_the_copy(
     local: Harness, clock: FrozenClock
 ) -> None:
     ticks, _ = start(local)
@@ -601,7 +603,9 @@ def test_a_copy_of_an_earlier_state_gets_the_ticks_since_then(
     # the second event announces the second tick
     local.db.copy_store("t-a", "t-b", as_of=2, frozen=False)
     local.db.freeze_store("t-a")
-    assert ticks.run() == [2, 3]
+    assert ticks.run() == []
+    clock.set(january(4))
+    assert ticks.run() == [4]
 
 
 # -- many stores

@@ -199,6 +199,29 @@ def test_the_first_page_names_the_error_of_a_failing_consumer(
         user.page.get_by_text("ConnectionError").wait_for(state="detached")
 
 
+def test_a_schedule_shows_its_last_run_and_its_next_time(
+    site: Site, user: Tab, token: str, tmp_path: Path
+) -> None:
+    write_at(site, "2100-01-05T14:00")
+    harness = Harness(site.db, site.db, tmp_path, is_async=False)
+    worker = harness.worker(prefix="acme")
+    worker.schedule("billing", "0 3 1 * *", tz="Europe/Berlin")(lambda *_: None)
+    worker.run_until_idle()
+    site.clock.move(days=30)
+    user.log_in(token)
+    with harness.running(worker):
+        user.open("/stores/acme/subscriptions")
+        user.see(".schedules", "0 3 1 * * Europe/Berlin")
+        row = user.see(".schedules tbody tr", "Succeeded").inner_text()
+        assert "31 Jan 2100, 21:00:00 EST" in row
+        assert "28 Feb 2100, 21:00:00 EST" in row
+        user.press("billing", ".schedules")
+        user.see("#run-now", "pyesdb work MODULE:NAME --run-now billing --store acme")
+        assert user.findings() == []
+        user.page.set_viewport_size(PHONE)
+        assert user.overflow() == []
+
+
 # -- messages
 
 

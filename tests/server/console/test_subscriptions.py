@@ -177,6 +177,11 @@ def test_a_schedule_shows_its_next_time_and_its_failure(
     with store.consume("billing") as consumer:
         consumer.nack(next(consumer), "park", reason="The provider is down.")
     assert "The provider is down." in admin.get(address).one("main").text
+    for page in address, f"/stores/{store.id}/subscriptions":
+        row = admin.get(page).one(".schedules").text
+        assert "1 Jan 2200, 03:00:00 UTC" in row
+        assert "Failed, parked" in row
+        assert "No worker has reported its expression." in row
 
 
 def test_a_reader_has_no_controls_and_is_refused(

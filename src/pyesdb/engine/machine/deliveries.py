@@ -22,12 +22,15 @@ from pyesdb.engine.machine.effects import record_consumer
 from pyesdb.engine.machine.refusals import over_limit, refuse
 from pyesdb.engine.machine.state import REDACTED_AT
 from pyesdb.engine.machine.subscriptions import (
+    DISCARDED,
+    DISCARDS_SINCE,
     DUE,
     IN_FLIGHT,
     OVERDUE,
     PARKED,
     WAITING,
     Subscription,
+    decode_clauses,
     earliest,
     find_by_name,
     find_by_number,
@@ -39,6 +42,7 @@ from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.redaction import redacted_paths
+from pyesdb.model.selectors import find_schedule_stream
 from pyesdb.model.sql import SqlValue
 from pyesdb.model.subscriptions import LATE, LOST
 
@@ -458,5 +462,15 @@ def unpark(tx: Tx, command: c.Unpark) -> Done | Refused:
         deliveries.run_for_positions("replay_deliveries", positions, deliveries.requeued_state)
     else:
         deliveries.run_for_positions("drop_owed", positions)
+        _record_discarded_ticks(subscription, positions)
     deliveries.set_heads(row[1] for row in rows)
     return Done([len(rows), next_after])
+
+
+def _record_discarded_ticks(subscription: Subscription, positions: list[int]) -> None:
+    """Without this record, a schedule's status would take a discarded tick for a success."""
+    tx = subscription.tx
+    key = f"{DISCARDED}{subscription.id}"
+    is_schedule = find_schedule_stream(decode_clauses(subscription.clauses)) is not None
+    if positions and is_schedule and tx.meta["machine"] >= DISCARDS_SINCE:
+        tx.set_meta(key, max(tx.meta.get(key, 0), *positions))

@@ -7,6 +7,7 @@ The row `ANY_TYPE` covers the events that were removed before the first record.
 
 from collections.abc import Callable, Mapping
 
+from pyesdb.engine.machine.tick_counts import count_removed
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.erasures import ANY_TYPE, digest_selected_types, digest_type
@@ -20,7 +21,7 @@ def record_removed_types(tx: Tx, positions: Mapping[str, int]) -> None:
     if tx.meta["machine"] < RECORDS_REMOVED_TYPES_SINCE:
         return
     if not tx.all("removed_type", ANY_TYPE):
-        was_scavenged = tx.state.events < tx.state.position
+        was_scavenged = count_removed(tx.all, tx.state) > 0
         tx.run("raise_removed_type", ANY_TYPE, tx.state.position if was_scavenged else 0)
     for type_, position in positions.items():
         tx.run("raise_removed_type", digest_type(type_), position)

@@ -8,6 +8,7 @@ from pyesdb.engine.machine import subscriptions, tidy
 from pyesdb.engine.machine.deliveries import Deliveries
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import (
+    DISCARDED,
     DUE,
     HISTORY,
     HISTORY_END,
@@ -212,7 +213,7 @@ def remove(tx: Tx, command: c.RemoveSubscription | c.RetireSubscription) -> Done
         subscriptions.retire(tx, [command.name, *previous_names], NO_SUCCESSOR)
     else:
         _drop_keys(tx, *[RETIRED + name for name in previous_names])
-    prefixes = START, HISTORY, HISTORY_END, NARROWED, _QUEUED
+    prefixes = START, HISTORY, HISTORY_END, NARROWED, DISCARDED, _QUEUED
     _drop_keys(tx, *[f"{prefix}{subscription.id}" for prefix in prefixes])
     tidy.drop_deliveries(tx, subscription.id)
     return Done(subscription.id)
@@ -227,6 +228,7 @@ def reset(tx: Tx, command: c.ResetSubscription) -> Done | Refused:
     tidy.drop_deliveries(tx, subscription.id)
     tx.run("set_cursor", after, subscription.id)
     _record_start(tx, subscription.id, after)
+    _drop_keys(tx, f"{DISCARDED}{subscription.id}")
     subscription.save_rules(
         msgspec.structs.replace(subscription.rules, epoch=subscription.rules.epoch + 1)
     )

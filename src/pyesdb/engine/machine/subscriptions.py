@@ -42,6 +42,9 @@ HISTORY = "subscription history "
 See `Poll.hides_history`."""
 HISTORY_END = "subscription history end "
 """The prefix of the `meta` keys for `SaveSubscription.history_end`, if an event is that old."""
+DISCARDED = "subscription discarded "
+"""The prefix of the `meta` keys for a schedule's newest tick that was discarded (version 8)."""
+DISCARDS_SINCE = 8
 NARROWED = "subscription narrowed "
 """The prefix of the `meta` keys for the cursor at which a replacement has dropped type names
 (version 7). It becomes the start at the next change of the selector, which may bring them back."""

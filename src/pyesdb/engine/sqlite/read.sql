@@ -145,6 +145,18 @@ SELECT EXISTS (SELECT 1 FROM stream WHERE name >= '$' AND name < '%' AND name <>
 -- name: first_versions
 SELECT id, first FROM stream WHERE first > 0 AND id IN (?);
 
+-- name: last_created_without_ticks
+SELECT position, created FROM event WHERE position = (
+    SELECT max((SELECT max(position) FROM event INDEXED BY event_by_type WHERE event.type = type.id))
+    FROM type WHERE name NOT IN ('$TickTime', '$TickOnce', '$TickScheduled'));
+
+-- name: newest_ticks
+SELECT e.position, e.created, t.name, e.data, d.state, d.reason
+FROM (SELECT position, version FROM by_stream WHERE stream = (SELECT id FROM stream WHERE name = ?2)
+    ORDER BY version DESC LIMIT ?3) n
+CROSS JOIN event e ON e.position = n.position CROSS JOIN type t ON t.id = e.type
+LEFT JOIN delivery d ON d.subscription = ?1 AND d.position = e.position;
+
 -- name: last_touched
 SELECT coalesce(max(touched), 0) FROM stream WHERE name NOT GLOB '$schedule:*';
 

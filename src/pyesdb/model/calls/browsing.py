@@ -13,7 +13,7 @@ import msgspec
 
 from pyesdb.model.calls.queries import Query
 from pyesdb.model.selectors import Selector
-from pyesdb.model.subscriptions import SubscriptionInfo
+from pyesdb.model.subscriptions import ScheduleState, SubscriptionInfo
 
 ROWS_MAX = 1000
 """The largest `limit` of a page."""
@@ -268,6 +268,8 @@ class SubscriptionState(msgspec.Struct, frozen=True):
     """How many events wait for a parked event of their stream; at most BLOCKED_MAX."""
     checkpoint: int = 0
     """Every selected event up to this position is settled or parked."""
+    schedule: ScheduleState | None = None
+    """Set for the subscription of a schedule."""
 
 
 class SubscriptionPage(msgspec.Struct, frozen=True):

@@ -272,6 +272,8 @@ class WorkerRow(msgspec.Struct, frozen=True):
     """Whether the server dropped the reports of some stores for lack of memory."""
     losses: list[LossRow] = []
     keeps_skips: bool = False
+    schedules: dict[str, tuple[str, str]] = {}
+    """See `WorkerIdentity`."""
 
 
 class ProjectionRow(msgspec.Struct, frozen=True):

@@ -47,6 +47,8 @@ class WorkerIdentity(msgspec.Struct, frozen=True):
     """The name and the version of each projection."""
     keeps_skips: bool = False
     """Whether it keeps a checkpoint's skipped events. 0.7.0 drops them, and this field too."""
+    schedules: Annotated[dict[_Label, tuple[_Label, _Label]], _PER_PLAN] = {}
+    """The expression and the time zone of each consumer that is a schedule."""
 
 
 class FailedEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):

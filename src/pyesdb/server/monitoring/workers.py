@@ -208,6 +208,7 @@ class WorkerView:
             is_partial=record.is_partial,
             losses=_to_loss_rows([worker]),
             keeps_skips=identity.keeps_skips,
+            schedules=identity.schedules,
         )
 
     def _count_consumers(self) -> dict[str, dict[str, int]]:

@@ -10,13 +10,18 @@ from pyesdb.api.for_workers import EitherDatabase, EitherStore, get_watched_back
 from pyesdb.api.sync.store import Store
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import ChangedStores
-from pyesdb.model.calls.browsing import PositionsAt
+from pyesdb.model.calls.browsing import PositionsAt, SubscriptionStates
 from pyesdb.model.calls.store_summaries import PAGE_STORES, StoreSummary
 from pyesdb.model.checks import check_progress
-from pyesdb.model.durations import to_datetime, to_us
-from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionAlreadyExists
+from pyesdb.model.durations import to_us
+from pyesdb.model.errors import (
+    HistoryChanged,
+    RequestError,
+    SubscriptionAlreadyExists,
+    SubscriptionNotFound,
+)
 from pyesdb.model.losses import REBUILDABLE
-from pyesdb.model.subscriptions import ParkedEvent
+from pyesdb.model.subscriptions import ParkedEvent, ScheduleState
 from pyesdb.model.wording import plural
 from pyesdb.projections import ProjectionStatus
 from pyesdb.projections.checkpoints.failures import describe_error
@@ -119,31 +124,34 @@ async def list_behind(
     return sorted(entries, key=lambda entry: entry.store_id)
 
 
-async def list_next_ticks(
+async def list_schedule_states(
     declaration: Declaration, name: object, database: EitherDatabase
-) -> dict[str, datetime]:
-    """See `Worker.next_ticks`. It opens only the stores whose summaries lack the time."""
+) -> dict[str, ScheduleState]:
+    """See `Worker.schedule_states`. It opens only the stores whose summaries lack the state."""
     plan = find_plan(declaration, name)
     if not isinstance(plan, SchedulePlan):
         raise RequestError(f"{plan.name!r} is not a schedule, so it has no ticks.")
     states = await list_states(declaration, database)
     running = [store_id for store_id, state in states.items() if state == "running"]
-    times: dict[str, datetime] = {}
+    schedules: dict[str, ScheduleState] = {}
     for page in batched(running, PAGE_STORES, strict=False):
         for id_, summary in (await fetch_summaries(get_watched_backend(database), page)).items():
             subscription = find_as_declared(plan, summary)
-            if subscription and subscription.due and not subscription.pending:
-                times[id_] = to_datetime(subscription.due)
+            if subscription and subscription.schedule:
+                schedules[id_] = subscription.schedule
 
     async def add(store: EitherStore) -> None:
+        backend = await result_of(store_backend(store))
         for subscription_name in plan.name, *plan.replaces:
-            info = await find_subscription(store, subscription_name)
-            if info and info.next_deferred:
-                times[store.id] = info.next_deferred
+            with suppress(SubscriptionNotFound):
+                page = await result_of(backend.ask(SubscriptionStates(subscription_name)))
+                [state] = page.subscriptions
+                fallback = ScheduleState(next_due=state.info.next_deferred)  # a server of 0.7.0
+                schedules[store.id] = state.schedule or fallback
 
-    others = [store_id for store_id in running if store_id not in times]
+    others = [store_id for store_id in running if store_id not in schedules]
     await StoreWalk(declaration, database).run(others, add, keep_going=True, label="The check")
-    return {id_: times[id_].astimezone(plan.recurrence.zone) for id_ in sorted(times)}
+    return {id_: schedules[id_].in_zone(plan.recurrence.zone) for id_ in sorted(schedules)}
 
 
 async def list_frozen(declaration: Declaration, database: EitherDatabase) -> list[str]:

@@ -20,6 +20,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.wire.messages import package_version
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, ProjectionPlan
 from pyesdb.worker.jobs.state import Job, ProjectionJob, Tenant, to_reportable
+from pyesdb.worker.schedules import SchedulePlan
 from pyesdb.worker.scheduling.schedule import Schedule
 
 REPORT_S, FAILURE_S = 1.0, 0.05
@@ -186,6 +187,11 @@ def _describe_worker(declaration: Declaration) -> w.WorkerIdentity:
         for plan in plans
         if isinstance(plan, ProjectionPlan)
     ]
+    crons = {plan.name: plan.recurrence.cron for plan in plans if isinstance(plan, SchedulePlan)}
+    schedules = {
+        to_reportable(name): (to_reportable(cron.expression), to_reportable(str(cron.zone)))
+        for name, cron in islice(crons.items(), w.PLANS_MAX)
+    }
     script = PurePath(sys.argv[0] if sys.argv else "")
     program = script.parent.name if script.stem == "__main__" else script.stem
     return w.WorkerIdentity(
@@ -198,4 +204,5 @@ def _describe_worker(declaration: Declaration) -> w.WorkerIdentity:
         consumers=tuple(consumers[: w.PLANS_MAX]),
         projections=tuple(projections[: w.PLANS_MAX]),
         keeps_skips=True,
+        schedules=schedules,
     )

@@ -12,6 +12,7 @@ from pyesdb.engine.log.periods import End
 from pyesdb.engine.machine import Tx
 from pyesdb.engine.machine.apply import extend_chain
 from pyesdb.engine.machine.state import State, decode_state, load_last_state
+from pyesdb.engine.machine.tick_counts import count_removed
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys, read_owner
 from pyesdb.engine.sqlite.errors import map_errors
@@ -73,6 +74,12 @@ def last_state(path: Path, keys: Keys | None) -> State:
     """Read the latest machine state from a closed file."""
     with open_file(path, keys) as reader:
         return load_last_state(reader.all)
+
+
+def has_removed_events(path: Path, keys: Keys | None) -> bool:
+    """Whether a scavenge has removed events from a closed file. Ticks do not count."""
+    with open_file(path, keys) as reader:
+        return count_removed(reader.all, load_last_state(reader.all)) > 0
 
 
 def is_sealed(path: Path, keys: Keys | None) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shlex
 from datetime import datetime
 from typing import Any, Literal, get_args
 
@@ -79,6 +80,13 @@ def _count_workers(
     ]
 
 
+def _find_expressions(work: m.WorkerOverview | PyesdbError) -> dict[str, tuple[str, str]]:
+    """Return each schedule's expression and zone, according to the newest running worker."""
+    workers = [] if isinstance(work, PyesdbError) else work.workers
+    workers = sorted(workers, key=lambda worker: (worker.state == "running", worker.started))
+    return {name: cron for worker in workers for name, cron in worker.schedules.items()}
+
+
 async def _to_rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.SubscriptionListRow]:
     """Combine the current state of subscriptions with their sampled curves."""
     query = m.ListSubscriptionRows(store_id=visit.store_id, limit=_SAMPLED_MAX)
@@ -119,7 +127,12 @@ async def list_subscriptions(visit: Visit) -> View:
     work = await load_store_work(visit)
     rows = _count_workers(rows, work)
     return await store_view(
-        visit, "store-subscriptions.html", found=states, rows=rows, store_work=work
+        visit,
+        "store-subscriptions.html",
+        found=states,
+        rows=rows,
+        store_work=work,
+        expressions=_find_expressions(work),
     )
 
 
@@ -138,6 +151,9 @@ async def show_subscription(visit: Visit) -> View:
         visit,
         "subscription.html",
         sub=state.info,
+        state=state,
+        expressions=_find_expressions(work),
+        run_now=f"pyesdb work MODULE:NAME --run-now {shlex.quote(name)} --store {visit.store_id}",
         custom=encode(state.info.custom, "custom"),
         row=_count_workers(rows, work)[0],
         store_work=work,

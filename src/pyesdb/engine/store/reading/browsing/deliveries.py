@@ -10,6 +10,7 @@ from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit, page_of
 from pyesdb.engine.store.reading.browsing.previews import PreviewCollector, search
+from pyesdb.engine.store.reading.browsing.schedules import read_schedule
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.subscriptions import describe, subscription_row
 from pyesdb.model.calls import browsing as b
@@ -38,7 +39,9 @@ def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
     unsettled = reader.all("first_unsettled", row.number)
     checkpoint = unsettled[0][0] - 1 if unsettled else info.position
     reason = reasons[0][0] if reasons else ""
-    return b.SubscriptionState(info, since, reason, row.number, blocked_count, checkpoint)
+    is_schedule = find_schedule_stream(info.select.clauses) is not None
+    schedule = read_schedule(reader, row.number, info) if is_schedule else None
+    return b.SubscriptionState(info, since, reason, row.number, blocked_count, checkpoint, schedule)
 
 
 def _find_waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datetime | None:

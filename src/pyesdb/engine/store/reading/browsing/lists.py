@@ -10,6 +10,7 @@ from pyesdb.engine.store.reading.read import stream_fields
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.ticks import EXTRA, IN_UTC, REGULAR
 
 COUNT_SPAN = 250_000
 """One statement counts at most this many positions."""
@@ -33,6 +34,8 @@ def event_types(reader: Reader, names: NameCache, query: b.EventTypes) -> b.Type
         scavenged_count = last_state.position - last_state.events
         rows = reader.all("types_from", _lower_bound(query.after), limit + 1)
         for number, name in rows[:limit]:
+            if name in (REGULAR, EXTRA, IN_UTC):
+                continue
             scavenged_then, counted_to, count = names.type_counts.get(number, (0, 0, 0))
             if scavenged_then != scavenged_count or counted_to > last_state.position:
                 counted_to = count = 0
@@ -43,7 +46,7 @@ def event_types(reader: Reader, names: NameCache, query: b.EventTypes) -> b.Type
             names.type_counts[number] = scavenged_count, counted_to, count
             exact = exact and counted_to == last_state.position
             counts.append(b.TypeCount(name, number, count))
-    return b.TypePage(counts, counts[-1].type if len(rows) > limit else None, exact)
+    return b.TypePage(counts, rows[limit - 1][1] if len(rows) > limit else None, exact)
 
 
 def stream_rows(reader: Reader, query: b.StreamRows, text: str = "") -> b.StreamPage:
