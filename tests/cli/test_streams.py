@@ -20,6 +20,9 @@ def test_a_recovery_reports_the_events_that_it_could_not_recover(filled: Shell) 
     answer = filled("stream", "recover", "order-0")
     assert answer.out == "Recovered 1 event. The stream begins at version 1.\n"
     assert answer.err == "warning: The stream's retention hides 1 older event.\n"
+    assert "Raise the limit" in filled("stream", "recover", "order-0", code=4).err
+    filled("stream", "metadata", "order-0", "--max-count", "2")
+    assert filled("stream", "recover", "order-0").out.startswith("Recovered 1 event.")
     assert "no deletion or truncation" in filled("stream", "recover", "order-0", code=4).err
 
 

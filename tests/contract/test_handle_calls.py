@@ -33,7 +33,7 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         monkeypatch.setattr(kind, name, lambda *a, **k: names.append(name) or method(*a, **k))
 
     for kind in (Store, AsyncStore):
-        for name in ("read", "read_all", "_ask", "_submit"):
+        for name in ("read", "read_all", "_read_selected", "_ask", "_submit"):
             count(kind, name)
     return names
 
@@ -69,7 +69,7 @@ def test_handle_needs_one_read_and_one_append_and_returns_the_current_state(
         own_store.append("elsewhere", NewEvent("Other"))
         calls.clear()
         state = own_store.handle(EVENTS, target, lambda _: decision()).state
-        assert calls == ["_ask" if target == "s" else "read_all", "_submit"]
+        assert calls == ["_ask" if target == "s" else "_read_selected", "_submit"]
         assert state == own_store.state(EVENTS, target).state
         assert bool(state) == (decision is not list)
 
@@ -80,7 +80,7 @@ def test_context_metadata_costs_no_extra_call(
 ) -> None:
     store = db.store(own_store.id, metadata={"user": "ada", "by": "default"})
     state = store.handle(EVENTS, target, lambda _: interleaved()).state
-    assert calls == ["_ask" if target == "s" else "read_all", "_submit"]
+    assert calls == ["_ask" if target == "s" else "_read_selected", "_submit"]
     assert state == own_store.state(EVENTS, target).state
     assert {event.metadata["user"] for event in state} == {"ada"}
 

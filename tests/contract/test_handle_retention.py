@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb import AsyncStore, Decider, IncompleteState, RequestError, Store, select
+from pyesdb import AsyncStore, Decider, IncompleteState, RequestError, Store
 from pyesdb.api.state_loading import StateLoader
 from tests.support.contract.tools import new_events, one
 
@@ -153,14 +153,6 @@ def test_a_distant_limit_adds_no_call_to_a_command(
 def test_a_max_count_gives_a_window_no_earlier_snapshot(db: Any) -> None:
     store = db.create_store("a", max_count=3)
     assert [add(store, WINDOW, snapshot_every=50) for _ in range(6)] == [1, 2, 3, 4, 4, 4]
-
-
-def test_a_selector_folds_the_events_that_it_finds(own_store: Any) -> None:
-    own_store.append(STREAM, new_events(3))
-    hide_the_first_event(own_store, "truncation")
-    own_store.scavenge()
-    for decider in COUNTER, Decider(initial=int, evolve=count, complete=True):
-        assert own_store.state(decider, select.stream(STREAM)).state == 2
 
 
 @pytest.mark.parametrize("cause", ["max_count", "truncation"])

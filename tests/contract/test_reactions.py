@@ -118,3 +118,53 @@ def test_a_reused_event_object_does_not_keep_the_id_of_a_failed_reaction(
         own_store.append("s", constant, expected=7, command_id=command_id)
     own_store.append("s", constant, command_id=command_id)
     assert not own_store.append("s", constant).duplicate
+
+
+def enrol(store: Any, target: Any, command_id: UUID, events: Any) -> bool:
+    """Return whether the call was a duplicate."""
+    counter = Decider(initial=int, evolve=lambda count, _: count + 1)
+    return store.handle(counter, target, lambda _: events, command_id=command_id).result.duplicate
+
+
+@pytest.mark.parametrize("stream", [None, "s"])
+@pytest.mark.parametrize(
+    "types", [select.everything, select.event_type("Enrolled")], ids=["tag", "type"]
+)
+def test_one_command_id_with_two_selectors_is_refused(
+    own_store: Any, cause: Any, types: Any, stream: str | None
+) -> None:
+    def enrol_in(course: str, command_id: UUID) -> bool:
+        event = NewEvent("Enrolled", tags=[course])
+        events = Append(stream, event) if stream else event
+        return enrol(own_store, types & select.tags(course), command_id, events)
+
+    for command_id in cause.effect_id("enrol"), uuid4():
+        assert not enrol_in("physics", command_id)
+        with pytest.raises(pyesdb.CommandMismatch, match="use a new id"):
+            enrol_in("drawing", command_id)
+        assert enrol_in("physics", command_id)
+    assert not enrol_in("drawing", cause.effect_id("enrol in drawing"))
+
+
+def test_a_retry_with_a_selector_that_only_reads_or_was_widened_is_a_duplicate(
+    own_store: Any,
+) -> None:
+    prices = select.event_type("Priced")
+    event = NewEvent("Enrolled", tags=["physics"])
+    for first, second, events in [
+        (prices, prices, event),
+        (select.tags("physics"), select.tags("physics") | prices, event),
+        (select.tags("physics"), select.tags("physics"), None),
+    ]:
+        command_id = uuid4()
+        assert not enrol(own_store, first, command_id, events)
+        assert enrol(own_store, second, command_id, events)
+
+
+def test_a_retry_is_a_duplicate_after_its_selected_event_was_deleted(own_store: Any) -> None:
+    command_id = pyesdb.to_command_id("enrol")
+    events = [Append("s", NewEvent("Enrolled", tags=["physics"])), Append("t", NewEvent("Billed"))]
+    enrol(own_store, select.tags("physics"), command_id, events)
+    own_store.delete_stream("s")
+    assert own_store.scavenge().events == 1
+    assert enrol(own_store, select.tags("physics"), command_id, None)

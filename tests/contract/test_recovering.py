@@ -118,10 +118,10 @@ def test_a_recovery_drops_snapshots_that_lack_the_truncated_events(
 
 def test_the_refusal_explains_that_retention_has_hidden_the_events(shop: Any) -> None:
     shop.set_stream_metadata("s", max_count=1)
-    shop.set_stream_metadata("s", max_count=None)
-    with pytest.raises(pyesdb.StreamNotRecoverable, match=r"max_count.*Until a scavenge"):
+    with pytest.raises(pyesdb.StreamNotRecoverable, match=r"max_count.*Raise the limit"):
         shop.recover_stream("s")
-    assert len(shop.read_all(select=select.stream("s"), hidden=True).to_list()) == 4
+    shop.set_stream_metadata("s", max_count=None)
+    assert shop.recover_stream("s").events == 3
 
 
 def test_a_recovery_removes_the_kurrentdb_truncation_marker(shop: Any) -> None:
@@ -167,3 +167,62 @@ def test_a_deleted_stream_can_be_recovered_in_a_copy_of_the_store(db: Any, shop:
         copy.recover_stream("other")
     assert copy.verify().ok
     assert shop.stream_info("s").state == "deleted"
+
+
+@pytest.mark.parametrize("owner", ["stream", "store"])
+def test_expired_events_return_as_far_as_the_limit_allows(clock: Any, db: Any, owner: str) -> None:
+    def set_max_age(days: float | None) -> None:
+        max_age = days and days * 86_400
+        if owner == "store":
+            db.update_store("shop", max_age=max_age)
+        else:
+            shop.set_stream_metadata("s", max_age=max_age)
+
+    shop = db.create_store("shop")
+    shop.save_subscription("hold", select.everything)  # so a scavenge only applies the limit
+    for _ in range(3):
+        shop.append("s", NewEvent("Booked"))
+        clock.move(days=2)
+    set_max_age(1)
+    shop.scavenge()
+    assert versions(shop) == []
+    assert reason_of_refusal(shop) == "retention"
+
+    set_max_age(5)
+    assert shop.recover_stream("s") == RecoveryResult("s", 2, 1, 0, 1, 0, False)
+    clock.move(days=2)
+    shop.scavenge()
+    assert versions(shop) == [2]
+
+    set_max_age(None)
+    assert shop.recover_stream("s") == RecoveryResult("s", 2, 0, 0, 0, 0, False)
+    assert reason_of_refusal(shop) == "unrecorded"
+    assert versions(shop) == [0, 1, 2]
+    assert shop.verify().ok
+
+
+def test_an_expiry_is_undone_before_an_earlier_truncation(shop: Any) -> None:
+    shop.truncate_stream("s", before_version=1)
+    shop.set_stream_metadata("s", max_count=2)
+    shop.append("s", NewEvent("Booked"))
+    shop.set_stream_metadata("s", max_count=None)
+    assert [shop.recover_stream("s").first_version for _ in range(2)] == [1, 0]
+    assert reason_of_refusal(shop) == "unrecorded"
+
+
+def test_events_that_a_limit_has_kept_out_of_a_recovery_return_later(shop: Any) -> None:
+    shop.delete_stream("s")
+    shop.set_stream_metadata("s", max_count=1, missing_ok=True)
+    assert shop.recover_stream("s").expired == 3
+    shop.set_stream_metadata("s", max_count=None)
+    assert shop.recover_stream("s").events == 3
+
+
+def test_expired_events_do_not_return_after_a_scavenge(shop: Any) -> None:
+    shop.set_stream_metadata("s", max_count=3)
+    shop.scavenge()
+    shop.set_stream_metadata("s", max_count=None)
+    assert reason_of_refusal(shop) == "scavenged"
+    for max_count in 1, None:
+        shop.set_stream_metadata("s", max_count=max_count)
+    assert shop.recover_stream("s") == RecoveryResult("s", 2, 1, 1, 0, 0, False)

@@ -18,8 +18,8 @@ PARTS = ("and_", "pick_", "join_")
 """Statements that are pieces of a larger one (store.reading.plan); planned through it, below."""
 
 ONLY_3 = (
-    r"\b(recent(_tag|_records)?|event_key|removed_type|effect|erasure|erased_streams|deletions"
-    r"|stream_(revision|revival|hiding|due|beginning))\b"
+    r"\b(recent(_tag|_records)?|event_key|removed_(type|tag)|effect|erasure|erased_streams|deletions"
+    r"|stream_(revision|revival|hiding|due|beginning|expiry))\b"
 )
 """Columns, tables and views that format 1 does not have."""
 
@@ -114,6 +114,8 @@ INDEXES = {
     "records": "PRIMARY KEY",
     "later_record": "PRIMARY KEY",
     "old_records_of_version_8": "PRIMARY KEY (id>? AND (id,digest)<(?,?))",
+    "types_of_removed_tag": "PRIMARY KEY (tag=?)",
+    "pruned_since_deletion": "pruned_by_stream (stream=? AND last>?)",
     "effects": "PRIMARY KEY (id=?)",
     "effects_at": "effect_by_position (position=?)",
     "drop_old_records": "PRIMARY KEY (id>? AND (id,digest)<(?,?))",

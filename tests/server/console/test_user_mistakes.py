@@ -171,7 +171,7 @@ def test_a_stream_recovery_shows_what_was_lost_and_is_audited_once(
 ) -> None:
     page = f"{base}/stream?name=ada-1"
     store.truncate_stream("ada-1", before_version=1)
-    admin.act(admin.get(page).link("Undo truncation…"))
+    admin.act(admin.get(page).link("Recover…"))
     store.record_snapshot("Order", "ada-1", 2, {})
     store.delete_stream("ada-1")
     token = operations.add_token(db, "no-manager", stores=[store.id], may=["read", "write"])

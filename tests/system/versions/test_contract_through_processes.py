@@ -68,6 +68,11 @@ EXPECTED_FAILURES: list[ExpectedFailure] = [
     # These assume that the server's directory has the release's format.
     ExpectedFailure("test_a_killed_backup_leaves_no_valid_file", "assert '0' == '9'", None),
     ExpectedFailure("test_a_directory_of_a_newer_format_is_refused", "DID NOT RAISE", None),
+    ExpectedFailure(
+        "test_the_refusal_explains_that_retention_has_hidden_the_events",
+        "DID NOT RAISE",
+        "`recover_stream` also brings back the events that `max_age` or `max_count` has hidden",
+    ),
 ]
 
 

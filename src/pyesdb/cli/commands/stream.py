@@ -101,10 +101,11 @@ class RecoveredStream(Document):
 @_stream_argument
 @common_options
 def recover(name: str) -> None:
-    """Undo the last deletion or truncation of STREAM.
+    """Undo the last deletion, truncation or expiry of STREAM.
 
     The events keep their ids and positions, so no subscription receives them twice. This works
-    until a scavenge removes them, or until an append revives the deleted stream.
+    until a scavenge removes them, or until an append revives the deleted stream. To undo an expiry,
+    raise the limit first.
     """
     with database() as db:
         result = db.store(current().store).recover_stream(name)

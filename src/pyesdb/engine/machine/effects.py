@@ -22,13 +22,15 @@ from pyesdb.model.commands import AppendEvents, Command, StreamAppend, stream_ap
 from pyesdb.model.events import Record
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import EVENTS
-from pyesdb.model.raw_ids import derive_raw_id, has_mark, is_lasting_id, with_mark
+from pyesdb.model.raw_ids import derive_raw_id, has_mark, is_lasting_id, to_stored_id
 
 RecordMap = dict[bytes, list[tuple[bytes, bytes]]]
 """Command id -> (content digest, encoded outcome), for the commands that have records."""
 
 MARKS_FROM = "marks_from"
 """The `meta` key for the time from which events are marked. Without the key, they always are."""
+ORIGIN = "origin"
+"""The `meta` key for the number that is mixed into marked ids (`node.origins`). 0 means none."""
 DEPLOY_US = 86_400_000_000
 """How long consumers of both releases are expected to run side by side."""
 _NEVER = POSITION_MAX
@@ -122,15 +124,17 @@ def mark_events(tx: Tx, command: AppendEvents) -> AppendEvents:
         counts[part.stream] = offset + len(part.events)
         stream = None if part.stream == EVENTS else part.stream
         events = [
-            _mark_event(event, derive_raw_id(command.id, stream, number))
+            _mark_event(event, derive_raw_id(command.id, stream, number), tx.meta.get(ORIGIN))
             for number, event in enumerate(part.events, offset)
         ]
         parts.append(stream_append(part.stream, part.expected, events))
     return replace(command, appends=tuple(parts))
 
 
-def _mark_event(event: Record, derived_id: bytes) -> Record:
-    return (event[0], with_mark(derived_id), *event[2:]) if event[1] == derived_id else event
+def _mark_event(event: Record, derived_id: bytes, origin: int | None) -> Record:
+    if event[1] != derived_id:
+        return event
+    return event[0], to_stored_id(derived_id, origin), *event[2:]
 
 
 def delay_marks(tx: Tx) -> None:

@@ -12,6 +12,7 @@ Invariants:
 
 from collections.abc import Sequence
 
+from pyesdb.engine.machine.hiding import hide_expired
 from pyesdb.engine.machine.indexes import Ask
 from pyesdb.engine.machine.state import ACTIVE, Stream
 from pyesdb.engine.machine.transaction import Tx
@@ -42,7 +43,7 @@ def expire(tx: Tx, command: Expire) -> Done:
         return Done(DUE_STREAMS if has_more else None)
     statement = "aged_streams" if tx.settings.max_age is None else "all_streams"
     rows = tx.all(statement, command.after, limit)
-    _hide_expired(tx, [name for _, name in rows], now)
+    _apply_max_age(tx, [name for _, name in rows], now)
     return Done(rows[-1][0] if len(rows) == limit else None)
 
 
@@ -51,7 +52,7 @@ def _expire_by_stream_limits(tx: Tx, now: int, limit: int) -> bool:
     if HAS_STREAM_LIMITS not in tx.meta:
         return False
     names = [name for (name,) in tx.all("due_streams", now, limit)]
-    _hide_expired(tx, names, now)
+    _apply_max_age(tx, names, now)
     for name in names:
         schedule_expiry(tx, tx.streams[name])
     return len(names) == limit
@@ -65,12 +66,12 @@ def _advance_cursor(tx: Tx, now: int, limit: int) -> bool:
     rows = tx.all("end_of_expired", cursor, cutoff, limit)
     end, created = rows[0] if rows else (tx.state.position + 1, cutoff)
     if end - 1 > cursor:
-        _hide_expired(tx, [name for (name,) in tx.all("streams_to_expire", cursor, end)], now)
+        _apply_max_age(tx, [name for (name,) in tx.all("streams_to_expire", cursor, end)], now)
         tx.set_meta(CURSOR, end - 1)
     return created < cutoff
 
 
-def _hide_expired(tx: Tx, names: list[str], now: int) -> None:
+def _apply_max_age(tx: Tx, names: list[str], now: int) -> None:
     names = [name for name in names if not name.startswith(SCHEDULE_PREFIX)]
     tx.load_streams(names)
     for name in names:
@@ -78,9 +79,7 @@ def _hide_expired(tx: Tx, names: list[str], now: int) -> None:
         age = stream and (stream.max_age if stream.max_age is not None else tx.settings.max_age)
         if stream and age is not None and stream.state == ACTIVE:
             first = find_first_created_since(tx, stream, stream.first, now - age)
-            if first > stream.first:
-                stream.first = first
-                tx.touch(name, stream)
+            hide_expired(tx, name, stream, first)
 
 
 def find_first_created_since(tx: Tx, stream: Stream, start: int, created: int) -> int:

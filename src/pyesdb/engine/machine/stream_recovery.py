@@ -1,15 +1,15 @@
-"""Undoes the last deletion or truncation of a stream, by lowering its first visible version.
+"""Undoes a stream's last deletion, truncation or expiry, by lowering its first visible version.
 
 No event is written, so positions, counts, indexes, conditions and subscriptions stay as they are.
 
 Invariants: the visible events of a stream have no gap. A recovery never restores events or names
-that a scavenge has erased, or events that retention or an earlier deletion or truncation has
-hidden.
+that a scavenge has erased, events that today's limits hide, or events that an earlier deletion or
+truncation has hidden.
 """
 
 from pyesdb.engine.machine.erasures import last_erased_version
 from pyesdb.engine.machine.expiry import find_first_created_since, schedule_expiry
-from pyesdb.engine.machine.hiding import Hiding, find_last_hiding
+from pyesdb.engine.machine.hiding import Hiding, find_expiry, find_last_hiding, hide_expired
 from pyesdb.engine.machine.refusals import not_found, refuse, stream_tombstoned
 from pyesdb.engine.machine.state import ACTIVE, RECOVERED_AT, TOMBSTONED, Stream
 from pyesdb.engine.machine.streams import increment_revision
@@ -25,7 +25,8 @@ def recover(tx: Tx, command: RecoverStream) -> Done | Refused:
         return not_found(name)
     if stream.state == TOMBSTONED:
         return stream_tombstoned(name)
-    hiding = find_last_hiding(tx, stream)
+    expiry = find_expiry(tx, stream)
+    hiding = expiry._replace(until=stream.first) if expiry else find_last_hiding(tx, stream)
     if hiding is None:
         return _refuse_recovery("unrecorded")
     tx.flush()
@@ -35,19 +36,25 @@ def recover(tx: Tx, command: RecoverStream) -> Done | Refused:
     first = _find_first_retained(tx, stream, first_intact, min(command.now, tx.now))
     if reason := _find_obstacle(stream, hiding, first_intact, first):
         return _refuse_recovery(reason)
-    stream.state, stream.first = ACTIVE, first
+    if expiry:  # its record stays, for the events that a higher limit will allow
+        snapshots = 0 if first else _drop_partial_snapshots(tx, name, expiry)
+        stream.first = first
+    else:
+        snapshots = hiding.snapshots if hiding.deleted else _drop_snapshots(tx, name, first, hiding)
+        tx.run("drop_hiding", stream.id)
+        stream.state = ACTIVE
+        stream.first = first_intact
+        hide_expired(tx, name, stream, first)
     tx.touch(name, stream)
     schedule_expiry(tx, stream)
-    tx.run("drop_hiding", stream.id)
     increment_revision(tx, stream)
-    snapshots = hiding.snapshots if hiding.deleted else _drop_snapshots(tx, name, first, hiding)
     scavenged, expired = first_intact - hiding.first, first - first_intact
     counts = hiding.until - first, first, scavenged, expired, snapshots
     return Done([stream.last_position, *counts, bool(hiding.deadlines)])
 
 
 def _find_obstacle(stream: Stream, hiding: Hiding, first_intact: int, first_retained: int) -> str:
-    """Return why a recorded deletion or truncation cannot be undone, or "" if it can."""
+    """Return why a recorded deletion, truncation or expiry cannot be undone, or "" if it can."""
     has_hidden_events = hiding.first < hiding.until
     if hiding.deleted and stream.state == ACTIVE:
         return "written"
@@ -80,6 +87,15 @@ def _find_first_retained(tx: Tx, stream: Stream, start: int, now: int) -> int:
     age = tx.settings.max_age if stream.max_age is None else stream.max_age
     first = start if count is None else max(start, stream.last + 1 - count)
     return first if age is None else find_first_created_since(tx, stream, first, now - age)
+
+
+def _drop_partial_snapshots(tx: Tx, name: str, expiry: Hiding) -> int:
+    """Drop the snapshots that may lack the expired events, once all can be rebuilt. Count them."""
+    rows = tx.all("snapshots_since", name, expiry.until)
+    partial_snapshots = [row[:2] for row in rows if not expiry.was_covered_by(row[0])]
+    for source, version in partial_snapshots:
+        tx.run("drop_snapshot", name, source, version)
+    return len(partial_snapshots)
 
 
 def _drop_snapshots(tx: Tx, name: str, first: int, hiding: Hiding) -> int:

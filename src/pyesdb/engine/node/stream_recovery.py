@@ -30,7 +30,7 @@ _TRUNCATE_BEFORE = "$tb"
 
 
 def recover_stream(node: Node, runtime: StoreRuntime, job: a.RecoverStream) -> RecoveryResult:
-    """Undo the last deletion or truncation of a stream."""
+    """Undo the last deletion, truncation or expiry of a stream."""
     stream, timeout_s = check_retention_target(job.stream), runtime.config.timeout
     node.system.catch_up(timeout_s)  # fail now if the audit cannot be written
     command = replace(with_digest(RecoverStream, job.command_id, stream), now=now_us())

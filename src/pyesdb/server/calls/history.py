@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 
 from pyesdb.embedded.store import EmbeddedStore
+from pyesdb.engine.machine.effects import ORIGIN
 from pyesdb.model.calls import queries as q
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import HistoryChanged, PyesdbError
@@ -88,7 +89,8 @@ def check_mark(store: EmbeddedStore, mark: m.Mark) -> None:
         raise _replaced_error(store, f"it ends at position {head}, and this client saw {mark.head}")
     if 0 < mark.position <= head:  # an event that a scavenge has removed cannot be compared
         events = store.ask(q.EventsAt([mark.position]))
-        if events and not is_stored_id(events[0].id.bytes, mark.event_id):
+        origin = store.runtime.ask(lambda reader: dict(reader.all("meta")).get(ORIGIN))
+        if events and not is_stored_id(events[0].id.bytes, mark.event_id, origin):
             raise _replaced_error(store, f"position {mark.position} has another event now")
 
 

@@ -53,7 +53,7 @@ def _explain_limits(before: Limits, after: Limits, stream: str, *, is_own_count:
                     "now, set its own max_count."
                 )
             texts.append(f"The new {name} hides {events} in {stream}, {when}")
-    return [f"{text} Hidden events never come back." for text in texts]
+    return [f"{text} A scavenge removes hidden events for good." for text in texts]
 
 
 def _format_duration(seconds: float) -> str:

@@ -77,7 +77,7 @@ async def edit_setting(visit: Visit) -> ActionForm:
         )
         about = "Leave the field empty to use the value of the template, the server or the default."
         if name in RETENTION_SETTINGS:
-            about += " Older events are hidden, and raising the limit does not bring them back."
+            about += " Older events are hidden. After raising the limit, recover each stream."
 
     async def submit(form: Form) -> ActionResult:
         value = form.text(name) or None if name == "template" else setting_fields.parse(form, name)

@@ -71,8 +71,8 @@ async def edit_retention(visit: Visit) -> ActionForm:
         Field("max_count", "Keep at most", info.max_count or "", "Events.", is_half=True),
     ]
     about = (
-        "Older events are hidden, and raising a limit later does not bring them back. An empty "
-        "field leaves the limit to the store's settings."
+        "Older events are hidden. Until a scavenge, you can raise a limit and recover them. An "
+        "empty field leaves the limit to the store's settings."
     )
     title, limits = f"Retention of {info.stream}", (info.max_age, info.max_count)
     return ActionForm(title, about, "Save", submit, _stream_url(visit), fields, subject=limits)
@@ -127,18 +127,18 @@ async def delete_stream(visit: Visit) -> ActionForm:
 
 @action("/stores/{store}/stream/recover", needs="manage")
 async def recover_stream(visit: Visit) -> ActionForm:
-    """Undo the last deletion or truncation, unless another followed since the form was shown."""
+    """Recover a stream, unless its revision has changed since the form was shown."""
     info = await visit.store.stream_info(visit.required("name"))
 
     async def submit(_: Form) -> ActionResult:
         result = await visit.store.recover_stream(info.stream)  # the node writes the audit entry
         return ActionResult(describe_recovery(result), _stream_url(visit), warnings=result.warnings)
 
-    change = "truncation" if info.state == "active" else "deletion"
+    change = "truncation or expiry" if info.state == "active" else "deletion"
     return ActionForm(
         f"Undo the {change} of {info.stream}?",
         "The events become visible again, with their ids and positions. No subscription receives "
-        "them twice. Events that a scavenge has removed or that retention hides do not return.",
+        "them twice. Events that a scavenge has removed or that a limit hides do not return.",
         "Recover stream",
         submit,
         _stream_url(visit),

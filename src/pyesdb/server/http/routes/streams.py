@@ -186,10 +186,10 @@ class RecoveredStream(Answer):
     errors=[*_ERRORS, e.StreamTombstoned, e.StreamNotRecoverable, e.CommandMismatch],
 )
 async def recover_stream(request: Request, query: OfStream) -> RecoveredStream:
-    """Undo the last deletion or truncation of a stream.
+    """Undo the last deletion, truncation or expiry of a stream.
 
     The events keep their ids and positions. This works until a scavenge removes them, or until an
-    append revives the deleted stream.
+    append revives the deleted stream. To undo an expiry, raise the limit first.
     """
 
     async def run() -> RecoveredStream:
