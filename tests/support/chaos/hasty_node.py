@@ -14,6 +14,8 @@ import os
 import sys
 import threading
 import time
+import traceback
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -94,14 +96,27 @@ def record_slow_calls(file: Path) -> None:
             f"{target and target.hosts}, replica {replica}\n"
         )
 
+    def is_slow(call: Any) -> bool:
+        is_late = time.perf_counter() > call.started_at + 1
+        return is_late and call.message.store.startswith("tenant-")
+
+    def describe_threads() -> Iterator[str]:
+        """A call without pending work waits for a thread, so show what the threads do."""
+        for frame in sys._current_frames().values():
+            steps = [step.f_code.co_qualname for step, _ in traceback.walk_stack(frame)]
+            if "_WorkQueue._run" in steps:
+                steps = steps[: steps.index("_WorkQueue._run")]
+                yield f"{time.monotonic():.1f} {name} thread: {' < '.join(steps)}\n"
+
     def watch() -> None:
         while True:
             time.sleep(1)
             with suppress(RuntimeError), file.open("a", encoding="utf-8") as log:  # a set changed
-                for call in [call for caller in callers for call in caller.client.calls]:
-                    is_slow = time.perf_counter() > call.started_at + 1
-                    if is_slow and call.message.store.startswith("tenant-"):
-                        log.write(describe(call))
+                calls = [call for caller in callers for call in caller.client.calls]
+                slow = list(filter(is_slow, calls))
+                log.writelines(map(describe, slow))
+                if any(call.pending is None for call in slow):
+                    log.writelines(describe_threads())
 
     Caller.__init__ = create_and_record
     threading.Thread(target=watch, daemon=True).start()
