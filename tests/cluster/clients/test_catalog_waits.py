@@ -1,4 +1,4 @@
-"""Calls that wait for the catalog's log delay no call on a healthy store."""
+"""Calls that wait for the log of the catalog or of another store delay no healthy store."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -10,6 +10,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.client import connection
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.replicas import catching_up
 from pyesdb.engine.store import expiry
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import history, quotas
@@ -131,3 +132,43 @@ def test_a_read_that_waits_briefly_for_a_sleeping_store_delays_no_other_store(
         assert results == [[]] * COUNT
     else:
         assert {type(result) for result in results} == {pyesdb.HistoryChanged}
+
+
+@pytest.mark.parametrize("kind", ["deletion", "history", "replay"])
+def test_calls_that_wait_for_the_logs_of_their_stores_delay_no_other_store(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    local, node = nodes.databases[0], node_of(nodes.databases[0])
+    others = [f"other-{number}" for number in range(quotas.THREADS)]
+    for store_id in *others, "healthy":
+        local.create_store(store_id, timeout=100).append("s", NewEvent("E"))
+    runtimes = [node.runtime(store_id) for store_id in others]
+    monkeypatch.setattr(history, "CATCH_UP_S", 100.0)
+
+    def mark_for(self: Any, _: m.Welcome) -> m.Mark | None:
+        return m.Mark(2, 0, b"") if kind == "history" and self.store_id in others else None
+
+    async def run(server: Any) -> list[Any]:
+        async with pyesdb.open_async(server.url(), timeout=100) as db:
+            handles = [db.store(store_id) for store_id in others]
+            for handle in handles if kind != "replay" else ():
+                await handle.version("s")
+            with monkeypatch.context() as patch:
+                patch.setattr(connection.StoreHistory, "mark_for", mark_for)
+                for runtime in runtimes:
+                    patch.setattr(runtime.queue, "_build_batch", lambda: None)
+                    if kind == "replay":
+                        patch.setattr(catching_up, "confirm_runtime", lambda *_: False)
+                        node.replicas.change(runtime.incarnation, "replay")
+                waiting = [asyncio.ensure_future(handle.delete_stream("s")) for handle in handles]
+                await asyncio.to_thread(until, lambda: reaches(count_calls(server), len(others)))
+                await db.store("healthy").append("s", NewEvent("E"))
+                assert [task for task in waiting if task.done()] == []
+            for runtime in runtimes:
+                runtime.follow()
+            return await asyncio.gather(*waiting, return_exceptions=True)
+
+    with tools.serving(local, authenticate=lambda _: Identity("test")) as server:
+        results = asyncio.run(run(server))
+    errors = {type(result) for result in results if isinstance(result, Exception)}
+    assert errors == ({pyesdb.HistoryChanged} if kind == "history" else set())

@@ -47,25 +47,31 @@ class HistoryCheck:
         else:
             self._waiting[key] = [call]
             check = partial(self._check, call, key, message.mark)
-            client = call.client
-            is_asleep = client.is_store_asleep(message.incarnation)
-            queue = client.share.brief_waits if is_asleep else client.share.blocking
-            client.put_lookup(message.store, queue.put, check)
+            call.client.put_lookup(message.store, call.client.share.blocking.put, check)
         return True
 
-    def _check(self, call: ClientCall, key: _Key, mark: m.Mark) -> None:
+    def _check(self, call: ClientCall, key: _Key, mark: m.Mark, *, may_wait: bool = False) -> None:
         """On a thread: check a mark, then resume or fail the calls that waited for the check."""
-        identity, loop, history_error = call.client.identity, call.client.loop, None
+        identity = call.client.identity
+        loop = call.client.loop
+        history_error = None
+        has_moved = False
         try:
             if identity.may("read", key[0]) or identity.may("write", key[0]):
-                check_mark(call.store(), mark)
+                store = call.store()
+                if not may_wait and store.runtime.shares_log and store.ask(q.Head()) < mark.head:
+                    again = partial(self._check, call, key, mark, may_wait=True)
+                    call.client.share.log_waits.put(again)
+                    has_moved = True
+                    return
+                check_mark(store, mark)
                 self._confirmed.add(key)
         except HistoryChanged as error:
             history_error = error
         except PyesdbError as error:  # each call reports the error, or is forwarded to another node
             logger.debug("The history of store %s cannot be checked now: %s", key[0], error)
         finally:
-            if not loop.is_closed():
+            if not has_moved and not loop.is_closed():
                 loop.call_soon_threadsafe(self._on_checked, key, history_error)
 
     def _on_checked(self, key: _Key, error: HistoryChanged | None) -> None:
