@@ -54,6 +54,7 @@ LINES: dict[str, list[str]] = {
     "store verify": ["store verify a", "store verify --all"],
     "store update": ["store update a --timeout 9 --set description=null"],
     "redact": ["redact 1 --set n=0 --reason 7 --store a"],
+    "export-person": ["export-person 7 --stream s --store a"],
     "erase-person": ["erase-person 7 --stream s --dry-run --store a"],
     "store scavenge": ["store scavenge a"],
     "store template save": ["store template save small --max-events 10"],

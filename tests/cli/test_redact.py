@@ -1,4 +1,4 @@
-"""`pyesdb redact` and `pyesdb erase-person`."""
+"""`pyesdb redact`, `export-person` and `erase-person`."""
 
 from pathlib import Path
 
@@ -68,6 +68,13 @@ def test_erase_person_does_what_its_preview_showed(
         "Stream customer-7: 1 event",
         "Positions to redact: 2",
     ]
+    exported = shell("export-person", *line[1:]).documents
+    assert [event["data"]["email"] for event in exported] == ["ada", "ada"]
+    assert "the export lacks" in shell("export-person", *line[1:4]).err
+    shell("store", "copy", "default", "staging")
+    assert "--keep-copies" in shell(*line, "--elsewhere-ok", "--dry-run", code=4).err
+    line += ("--with-copies",)
+    assert "copies: staging" in shell(*line, "--elsewhere-ok", "--dry-run").out
     assert shell(*line, "--elsewhere-ok", "--reason", "7", "--json").documents[0]["removed"] == 1
     (event,) = shell("read", "--all", "--json").documents
     assert event["data"] == {"id": 7, "email": ""}

@@ -76,6 +76,7 @@ LINES = (
     "store update acme --allow-redaction true --json",
     'append person-1 Named {"name":"Ada"} --store acme',
     "redact --stream person-1 --set name=unknown --reason asked --yes --store acme --json",
+    "export-person 1 --stream person-1 --store acme",
     "erase-person 1 --stream person-1 --reason asked --yes --store acme --json",
     "store freeze acme --json",
     "append order-3 Placed {} --store acme --json",

@@ -275,9 +275,6 @@ def test_the_settings_and_the_class_can_refuse(db: Any) -> None:
     db.update_store("shop", allow_redaction=False)
     with pytest.raises(pyesdb.InvalidConfig, match="allow_redaction"):
         shop.erase_person(**ADA)
-    db.freeze_store("shop")
-    with pytest.raises(pyesdb.StoreFrozen):
-        shop.plain().erase_person(**ADA)
     assert texts(shop).count(MARKER) == 2
 
 
@@ -343,13 +340,6 @@ def test_events_that_a_consumer_releases_too_late_are_not_overlooked(
     run_after_the_scavenge(monkeypatch, lambda _: None)
     with pytest.raises(pyesdb.Unavailable, match="only just handled"):
         shop.erase_person(**ADA)
-
-
-def test_the_result_names_the_copies(db: Any, shop: Any) -> None:
-    db.copy_store("shop", "staging")
-    (copy,) = shop.erase_person(**ADA).copies
-    assert "staging" in copy
-    assert db.store("staging").erase_person(**ADA, fields=[{"type": "Issued", **EMAIL}]).redacted
 
 
 # -- data that is easy to overlook

@@ -184,7 +184,7 @@ def test_an_own_source_name_brings_back_no_erased_value(archive: Archive, erasur
     elif erasure == "deletion":
         store.delete_stream("person")
     else:
-        store.erase_person("p1", streams=["person"], reason="request")
+        store.erase_person("p1", streams=["person"], reason="request", with_copies=False)
     if erasure == "person returns":
         store.append("person", NewEvent("Joined", {"name": "Bo"}))
     store.truncate_stream("s", before_version=1)

@@ -9,6 +9,8 @@ from pyesdb.model.selectors import Selector
 
 ERASURES_SINCE = 7
 """The first machine version that records erasures."""
+FROZEN_ERASURES_SINCE = 8
+"""The first machine version in which a frozen store accepts the erasure of a person."""
 RECORDABLE = "is_recordable"
 """A field of a dry run's `NotFound`: the erasure should still run, for the sake of backups."""
 ANY_TYPE = b""

@@ -55,3 +55,23 @@ def test_the_call_succeeds_only_when_no_node_has_the_person(
     wait_until_healthy(cluster.url("a"))
     erase("c", "c")
     assert not files_with(cluster, MARKER)
+
+
+def test_all_nodes_erase_a_frozen_copy_and_a_store_in_the_trash(cluster: Cluster) -> None:
+    for node in [cluster.begin(name) for name in "abc"]:
+        node.wait_until_ready()
+    wait_until_healthy(cluster.url("a"))
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        store = db.create_store("shop")
+        store.append("ada", NewEvent("Registered", MARKER.encode()))
+        store.append("all", NewEvent("Issued", {"id": "ada", "email": MARKER}))
+        store.save_subscription("welcome", pyesdb.select.everything)
+        db.copy_store("shop", "before")
+        store.remove_subscription("welcome")
+        db.copy_store("shop", "removed")
+        db.remove_store("removed")
+        db.erase_from_trash("removed")
+        assert len(store.read_person("ada", streams=["ada"], fields=FIELDS)) == 2
+        store.erase_person("ada", streams=["ada"], fields=FIELDS, reason="asked", with_copies=True)
+        assert db.get_store_status("before") == "frozen"
+    assert not files_with(cluster, MARKER)

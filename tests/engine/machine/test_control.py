@@ -13,6 +13,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Refused
+from pyesdb.model.erasures import describe_person
 from pyesdb.model.formats.encoding import payload_key
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.versions import ANY, NO_STREAM
@@ -192,6 +193,24 @@ def test_indexed_payload_indexes_old_and_new_events_and_can_be_dropped(lab: Lab)
 
 
 # -- frozen, sealed
+
+
+@pytest.mark.parametrize("version", [7, 8])
+def test_since_version_8_a_frozen_store_accepts_the_erasure_of_a_person(
+    lab: Lab, version: int
+) -> None:
+    lab.do(c.RaiseMachine, version)
+    lab.append("s")
+    lab.freeze(True)
+    outcomes = [
+        lab.do(c.ErasePerson, ("s",), describe_person(7, ["s"], [])),
+        lab.do(c.Scavenge, 0, 1, msgspec.UNSET, ("s",)),
+    ]
+    if version == 7:
+        assert list(map(refused, outcomes)) == ["store_frozen"] * 2
+    else:
+        assert value(outcomes[1])[0] == 1
+    assert refused(lab.do(c.Scavenge, 0, 1)) == "store_frozen"
 
 
 def test_a_frozen_store_refuses_changes_until_it_is_thawed(lab: Lab) -> None:

@@ -60,7 +60,7 @@ ON_ITS_STORE = {
         "PurgeStore", "PlanPurge",
         "CreateStore", "UpdateStore", "RemoveStore", "RecoverStore", "EraseFromTrash", "SetFrozen",
         "FinishErasure", "BackUpStore", "CompareBackup", "WriteBackup", "CopyStore", "Scavenge",
-        "Redaction", "RecoverStream", "ErasePerson",
+        "Redaction", "RecoverStream", "ErasePerson", "FindPerson", "ListLiveCopies",
         "ExpireFromTrash",
         "ListBackupWindows", "RestoreToTime", "RestoreToTimeFrozen", "PlanRestoreToTime",
         "CopyStoreFrozen",

@@ -98,6 +98,7 @@ STORE: dict[str, Callable[[Any], Any]] = {
     "set_stream_metadata": lambda store: store.set_stream_metadata("order-1", max_count=1),
     "redact": lambda store: store.redact(1, data={"name": ""}, dry_run=True),
     "erase_person": lambda store: store.erase_person("1", streams=["order-1"], dry_run=True),
+    "read_person": lambda store: store.read_person("1", streams=["order-1"]),
     "scavenge": lambda store: store.scavenge(),
     "record_snapshot": lambda store: store.record_snapshot("a", "order-1", 0, {}),
     "read_snapshot": lambda store: store.read_snapshot("a", "order-1"),
@@ -252,6 +253,24 @@ def test_a_token_purges_only_the_copies_that_it_may_manage(tenants: Any) -> None
     assert database.list_stores().keys().isdisjoint(ids)
 
 
+def test_a_token_erases_a_person_only_in_the_copies_that_it_may_manage(tenants: Any) -> None:
+    database, _, _ = tenants
+    store = database.create_store("asking")
+    store.append("early", NewEvent("Registered"))
+    database.copy_store("asking", "ticket-4712")
+    store.append("late", NewEvent("Registered"))
+    token = operations.add_token(database, "asking", stores=["asking"], may=["manage"])
+    with serving(database) as server, pyesdb.open(server.url(token)) as db:
+        erase = db.store("asking").erase_person
+        for with_copies, kind in (None, pyesdb.ConflictError), (True, pyesdb.AccessDenied):
+            with pytest.raises(kind, match="may not manage") as caught:
+                erase(1, streams=["early"], reason="asked", with_copies=with_copies)
+            assert "4712" not in str(caught.value)
+        assert erase(2, streams=["late"], reason="asked").removed == 1
+    assert store.exists("early")
+    database.remove_store("asking", purge=True, with_copies=True)
+
+
 def test_a_tenant_does_not_learn_the_new_id_of_a_store_that_moved_to_another_tenant(
     tenants: Any,
 ) -> None:
@@ -295,6 +314,7 @@ RIGHTS: dict[str, tuple[set[str], dict[str, Callable[[Any], Any]]]] = {
             for name in (
                 "set_stream_metadata",
                 "erase_person",
+                "read_person",
                 "redact",
                 "scavenge",
                 "tombstone_stream",

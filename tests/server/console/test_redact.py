@@ -66,3 +66,17 @@ def test_a_person_whose_events_were_scavenged_is_recorded_after_a_preview(
     assert "would be recorded" in page.one("#consequence").text
     page = admin.submit(page, confirmed=page.one("#confirmed")["value"])
     assert "restores will repeat it" in page.text
+
+
+def test_a_person_is_erased_in_a_copy_on_request(
+    admin: Browser, db: pyesdb.Database, store: pyesdb.Store
+) -> None:
+    store.append("person-7", NewEvent("Named"))
+    copy = db.copy_store(store.id, f"{store.id}-copy", frozen=True)
+    address = f"/stores/{store.id}/erase-person"
+    values = {"person": "7", "streams": "person-7", "reason": "asked"}
+    assert "under Copies" in admin.act(address, **values).errors[0]
+    page = admin.act(address, **values, copies="erase")
+    assert copy.id in page.one("#preview").text
+    admin.submit(page, confirmed=page.one("#confirmed")["value"])
+    assert not list(copy.read_all(hidden=True))

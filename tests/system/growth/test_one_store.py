@@ -299,6 +299,12 @@ COMMANDS = [
         covers=(a.ErasePerson,),
         grows="It searches all streams and tags for unused names, and rewrites the file.",
     ),
+    Row(
+        "read_person",
+        lambda s: s.store.read_person("7", streams=[s.name]),
+        prepare=Shop.place_order,
+        covers=(a.FindPerson,),
+    ),
     command(c.EraseDeleted, (1,)),
     command(c.Forget, (1,), (1,), (1,), ()),
     call(

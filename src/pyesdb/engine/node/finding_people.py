@@ -25,6 +25,7 @@ from pyesdb.model.error_text import named
 from pyesdb.model.errors import InvalidEvent, RequestError
 from pyesdb.model.events import RecordedEvent, raw_metadata
 from pyesdb.model.formats.encoding import payload_value
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.near_misses import ends_early
 from pyesdb.model.redaction import DATA, PersonalFields, is_replaced, redact
 from pyesdb.model.selectors import any_stream
@@ -53,13 +54,15 @@ class ErasurePlan:
         job: ErasePerson,
         on_position: Callable[[int], None],
         after: int = 0,
+        until: int = POSITION_MAX,
     ) -> None:
         """`on_position` gets the progress of each search, and may raise an error to abort."""
         self._on_position = on_position
         self._runtime = runtime
         self._job = job
         self._after = after
-        self.end = runtime.ask(head)
+        self.end = min(runtime.ask(head), until)
+        self._own_positions: list[int] = []
         self.streams = dict.fromkeys(job.streams, 0)
         """The number of events in each of the person's streams."""
         self._plans: dict[tuple[int, ...], RedactionPlan] = {}
@@ -78,11 +81,17 @@ class ErasurePlan:
         """The redactions of the person's events. On a repetition, they have no positions."""
         return list(self._plans.values())
 
+    @property
+    def positions(self) -> list[int]:
+        """The positions of the events to remove and to redact."""
+        redacted = [position for plan in self.redactions for position in plan.positions]
+        return sorted([*self._own_positions, *redacted])
+
     def search(self) -> None:
         """Complete the plan. Raises RequestError, SnapshotConflict or LimitExceeded."""
         job = self._job
         if job.streams:
-            query = q.ReadAll(select=any_stream(job.streams), after=self._after)
+            query = q.ReadAll(select=any_stream(job.streams), after=self._after, until=self.end)
             read = AllRead(self._runtime, query)
             self._add_own(read.begin())
             while not read.is_done:
@@ -227,6 +236,7 @@ class ErasurePlan:
     def _add_own(self, events: list[RecordedEvent]) -> None:
         for event in events:
             self.streams[event.stream] += 1
+            self._own_positions.append(event.position)
             fields = people.select_person(self._job.fields, event, self._job.person)
             self._values |= self._find_values(event, fields)
             if b"@" in event.data:
@@ -238,7 +248,7 @@ class ErasurePlan:
         for after in range(past, self.end, _SPAN) if queries else ():
             self._on_position(after)
             for query in queries:
-                rows = self._runtime.ask(partial(query, after))
+                rows = [at for at in self._runtime.ask(partial(query, after)) if at <= self.end]
                 for start in range(0, len(rows), _EVENTS):
                     positions = rows[start : start + _EVENTS]
                     read = partial(events_at, source=self._runtime, positions=positions)

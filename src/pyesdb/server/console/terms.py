@@ -15,6 +15,7 @@ TERMS = {
     "recover_store": ". You can recover it there",
     "recover_as": ": recover it under another id.",
     "with_copies": ". Choose whether to erase or to keep the copies.",
+    "person_in_copies": ". Choose under Copies whether to erase the person there too.",
     "thaw_store": ": it is read-only until you thaw it in its settings.",
     "max_stores": ". Remove a store, or start the server with a higher max_stores.",
     "give_key": ": start the server with its key.",

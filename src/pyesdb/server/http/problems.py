@@ -119,6 +119,7 @@ TERMS = {
     "recover_store": " (POST /trash/{store}/recover)",
     "recover_as": ": add the parameter `as` to recover the store under another id",
     "with_copies": ". Add `with_copies=true` to erase them too, or `false` to keep them",
+    "person_in_copies": ". Set `with_copies` to true to erase the person there too, or to false",
     "exist_ok": ": choose another id",
     "update_store": ": use PATCH to change the settings of an existing store",
     "thaw_store": ": it is read-only until you POST /stores/{store}/thaw",

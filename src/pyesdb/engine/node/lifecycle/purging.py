@@ -3,13 +3,16 @@
 Invariants: a refusal changes nothing; of another id, only the incarnation that is a copy is erased.
 """
 
+from msgspec.structs import replace
+
 from pyesdb.engine.node import full_disk, trash
 from pyesdb.engine.node.catalog import first_event
-from pyesdb.engine.node.copies import explain_other_ids, list_copies, locate
+from pyesdb.engine.node.copies import explain_other_ids, list_copies, list_live_copies, locate
 from pyesdb.engine.node.lifecycle import stores
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.model.calls import administration as a
+from pyesdb.model.erasures import FROZEN_ERASURES_SINCE
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import AccessDenied, ConflictError
 from pyesdb.model.wording import abridge
@@ -79,12 +82,30 @@ def _erase_copy(context: RequestContext, copy: a.PurgeTarget) -> None:
     trash.purge_removed(node, copy.store_id, lambda key: key == copy.incarnation)
 
 
+def _list_live_copies(context: RequestContext, request: a.ListLiveCopies) -> list[a.LiveCopy]:
+    node = context.node
+    if not (
+        request.is_required or node.system.applier.next_machine_version >= FROZEN_ERASURES_SINCE
+    ):
+        return []
+    copies = list_live_copies(node, request.store_id)
+    return [
+        copy if context.visible(copy.store_id) else replace(copy, store_id="") for copy in copies
+    ]
+
+
+def _explain_copies(context: RequestContext, request: a.ExplainOtherCopies) -> list[str]:
+    return explain_other_ids(
+        context.node,
+        request.store_id,
+        context.visible,
+        is_purge=request.is_purge,
+        examined=frozenset(request.examined or ()),
+    )
+
+
 HANDLERS = (
     Handler(a.PlanPurge, plan_purge),
-    Handler(
-        a.ExplainOtherCopies,
-        lambda context, request: explain_other_ids(
-            context.node, request.store_id, context.visible, is_purge=request.is_purge
-        ),
-    ),
+    Handler(a.ListLiveCopies, _list_live_copies),
+    Handler(a.ExplainOtherCopies, _explain_copies),
 )

@@ -15,11 +15,9 @@ import msgspec
 
 from pyesdb.engine.machine import Tx, control, erasures, forgetting, scavenge, streams
 from pyesdb.engine.machine.apply import extend_chain
-from pyesdb.engine.machine.deferred_counts import drop_deferred_count
 from pyesdb.engine.machine.erasures import EVENT, PERSON, PERSON_STREAM, STREAM, Erasure
 from pyesdb.engine.machine.redaction import redact_events
 from pyesdb.engine.machine.state import ACTIVE, DELETED, TOMBSTONED
-from pyesdb.engine.machine.subscriptions import Subscription, find_by_number
 from pyesdb.engine.sqlite import backup, cipher, files
 from pyesdb.engine.store import leftovers
 from pyesdb.engine.store.reader import Reader, open_file
@@ -282,10 +280,7 @@ def _remove_events(tx: Tx, record: Erasure) -> None:
     tx.flush()
     erasures.count_removed_as_erased(tx, record)
     tx.run("set_erasure", *record)
-    for (number,) in set(tx.all("drop_erased_deliveries", record.number, record.last)):
-        drop_deferred_count(tx, number)
-        if isinstance(subscription := find_by_number(tx, number), Subscription):
-            subscription.set_heads([record.number])
+    scavenge.cancel_deliveries(tx, record.number, record.last)
     scavenge.remove_up_to(tx, name, record.last)
 
 

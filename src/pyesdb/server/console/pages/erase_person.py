@@ -24,6 +24,12 @@ _FIELDS = [
         rows=3,
         placeholder='[{"type": "Issued", "person": "buyer.id", "personal": {"buyer.email": ""}}]',
     ),
+    Field(
+        "copies",
+        "Copies",
+        hint="Stores under other ids that got the person's events from this one.",
+        choices={"": "Refuse if there are any", "erase": "Erase there too", "keep": "Leave them"},
+    ),
     Field("keep_snapshots", CHECKBOXES["keep_snapshots"], kind="checkbox"),
     Field("missing_ok", CHECKBOXES["allow_missing"], kind="checkbox"),
     Field("elsewhere_ok", CHECKBOXES["elsewhere_ok"], kind="checkbox"),
@@ -48,6 +54,7 @@ async def erase_person(visit: Visit) -> ActionForm:
                 keep_snapshots=bool(form.text("keep_snapshots")),
                 missing_ok=bool(form.text("missing_ok")),
                 elsewhere_ok=bool(form.text("elsewhere_ok")),
+                with_copies={"erase": True, "keep": False}.get(form.text("copies")),
                 on_progress=report,
             )
             try:

@@ -187,7 +187,7 @@ class ErasureScenario:
         streams = [f"customer-{person}"]
         (call or self._call)(
             lambda: self._db.store(tenant).erase_person(
-                person, streams=streams, fields=FIELDS, reason="asked"
+                person, streams=streams, fields=FIELDS, reason="asked", with_copies=False
             )
         )
         self._model.erasures[tenant].erase_person(
