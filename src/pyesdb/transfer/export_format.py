@@ -17,7 +17,7 @@ import pyesdb
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import Json, JsonDict
 from pyesdb.model.formats.json_text import escape_separators
-from pyesdb.model.selectors import find_schedule_stream
+from pyesdb.model.names import SCHEDULE_PREFIX
 
 VERSION = 1
 WITH_STREAMS = 2
@@ -126,7 +126,8 @@ def list_subscriptions(store: pyesdb.Store) -> tuple[str, ...]:
     return tuple(
         subscription.name
         for subscription in store.subscriptions()
-        if find_schedule_stream(subscription.select.clauses) is None
+        if [clause.streams for clause in subscription.select.clauses]
+        != [(SCHEDULE_PREFIX + subscription.name,)]
     )
 
 
