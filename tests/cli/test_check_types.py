@@ -11,6 +11,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.server.access.rights import Identity
+from pyesdb.transfer import copy_events
 from tests.support.cli.fixtures import Shell
 from tests.support.server.tools import serving
 
@@ -29,6 +30,11 @@ class Placed:
     notes: dict[str, Any] = field(default_factory=dict)
 
 
+@dataclass
+class Joined:
+    email: str
+
+
 class Rated(pydantic.BaseModel):
     stars: int = pydantic.Field(validation_alias=pydantic.AliasChoices("stars", "rating"))
 
@@ -36,6 +42,7 @@ class Rated(pydantic.BaseModel):
 TYPES = pyesdb.EventTypes()
 TYPES.add(Placed, ignore=["fax"])
 TYPES.untyped("Noted")
+TYPES.add(Joined, tags=lambda joined: [f"email:{joined.email}"] if joined.email else [])
 TYPES.add(Rated)
 TYPES.add(Line, version=2)
 TYPES.add(Line, name="Item")
@@ -80,8 +87,9 @@ def test_events_that_fit_their_classes_pass(shell: Shell) -> None:
         ),
         (NewEvent("Lent", SECRET), ("Lent", 1, "no class", "")),
         (NewEvent("Item", {"sku": SECRET}), ("Item", 1, "undecodable", "SkippedUpcaster")),
+        (NewEvent("Joined", {"email": SECRET}), ("Joined", 1, "missing tag", "")),
     ],
-    ids=["renamed", "nested", "invalid", "newer", "unknown", "earlier name"],
+    ids=["renamed", "nested", "invalid", "newer", "unknown", "earlier name", "tag"],
 )
 def test_a_problem_is_reported_without_the_payload(
     shell: Shell, event: NewEvent, expected: tuple[object, ...]
@@ -93,6 +101,28 @@ def test_a_problem_is_reported_without_the_payload(
     text = shell("check-types", "shop:types", code=1)
     assert f"{expected[2]}: " in text.out
     assert SECRET not in text.out + text.err + str(result)
+
+
+def test_all_events_finds_a_missing_tag_between_complete_events(shell: Shell) -> None:
+    events = [NewEvent("Joined", {"email": "a"}, tags=["email:a"]) for _ in range(300)]
+    events[40] = NewEvent("Joined", {"email": "b"}, tags=["imported"])
+    fill(shell, "t-1", NewEvent("Joined", {"email": ""}), *events)
+    [result] = shell("check-types", "shop:types", "--all-events", "--json", code=1).documents
+    assert [(row["events"], row["position"]) for row in result["problems"]] == [(1, 42)]
+
+
+def test_a_copy_with_a_transform_adds_missing_tags() -> None:
+    def add_tag(event: pyesdb.RecordedEvent) -> NewEvent:
+        return NewEvent(event.type, event.json(), tags=[f"email:{event.json()['email']}"])
+
+    taken = pyesdb.Decider(initial=bool, evolve=lambda *_: True)
+    with pyesdb.open(":memory:", types=TYPES) as db:
+        db.store().plain().append("s", NewEvent("Joined", {"email": "a"}))
+        with pytest.raises(pyesdb.IncompleteState, match="with a transform"):
+            db.store().state(taken, pyesdb.select.tags("email:a"))
+        copy_events(db.store(), db.create_store("repaired"), transform=add_tag)
+        assert db.store("repaired").state(taken, pyesdb.select.tags("email:a")).state
+        assert operations.check_types(db, TYPES, store_id="repaired").ok
 
 
 def test_a_sample_reads_each_name_of_a_class(shell: Shell) -> None:

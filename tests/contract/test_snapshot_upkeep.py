@@ -127,6 +127,17 @@ def test_a_state_may_gain_a_field_but_not_lose_one(db: Any, own_store: Any) -> N
     assert deposit(store, with_fields("balance", "limit", "fees")).balance == 20
 
 
+def test_the_error_names_the_source_of_a_renamed_evolve(db: Any, own_store: Any) -> None:
+    store = release(db, own_store)
+    deposit(store, account())
+    hide_all(own_store)
+    [old] = own_store.list_snapshots(stream="a")
+    with pytest.raises(IncompleteState, match=re.escape(old.source)) as caught:
+        deposit(store, account(decorated))
+    copy_as_advised(own_store, caught.value)
+    assert deposit(store, account(decorated)) == 20
+
+
 # --- max_age
 
 
@@ -208,13 +219,15 @@ def test_a_stream_with_a_limit_keeps_all_sources(
     assert list_versions(store) == [0, 1, 2, 3]
 
 
-def test_a_truncation_during_the_decision_keeps_all_sources(db: Any, own_store: Any) -> None:
+def test_a_truncation_during_the_decision_keeps_all_sources(
+    db: Any, own_store: Any, rival: Any
+) -> None:
     store = release(db, own_store)
     for version in 1, 2:
         deposit(store, account(version=version))
 
     def decide(_: int) -> NewEvent:
-        own_store.truncate_stream("a", before_version=1)
+        rival.truncate_stream("a", before_version=1)
         return NewEvent("Deposited", {"amount": 10})
 
     store.handle(account(version=3), "a", decide, snapshot_every=1)

@@ -19,7 +19,7 @@ SMALL_STORE = 200
 AT_EACH_END, BETWEEN = 10, 3
 """Of each type, a sample has this many oldest and newest events, and this many in between."""
 
-Problem = Literal["undecodable", "no class", "ignored field"]
+Problem = Literal["undecodable", "no class", "ignored field", "missing tag"]
 _Key = tuple[str, int | None, Problem, str]
 
 
@@ -31,7 +31,7 @@ class TypeProblem(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The stored `schema_version`. None if that is invalid."""
     problem: Problem
     detail: str
-    """The name of the ignored field, or the class of the error."""
+    """The name of the ignored field, or the class of the error. Never a tag, which may be data."""
     events: int
     """How many of the checked events have this problem."""
     stores: int
@@ -64,6 +64,7 @@ def check_types(
 ) -> TypeCheck:
     """Find the stored events that fail to decode, have no class, or have a field that it ignores.
 
+    It also finds the events that lack a tag which their class would now give them.
     It does not report the types of `EventTypes.untyped`, or the fields in `ignore=`.
     The call changes nothing, and needs only the right "read". It includes hidden events, because
     projections receive them until a scavenge.
@@ -150,4 +151,7 @@ def _find_problems(event: pyesdb.RecordedEvent, types: ResolvedTypes) -> list[_K
     except pyesdb.InvalidEvent as error:
         detail = "newer version" if error.retryable else type(error.__cause__ or error).__name__
         return [(event.type, version, "undecodable", detail)]
-    return [(event.type, version, "ignored field", name) for name in ignored]
+    problems: list[_Key] = [(event.type, version, "ignored field", name) for name in ignored]
+    if types.find_missing_tags(event):
+        problems.append((event.type, version, "missing tag", ""))
+    return problems

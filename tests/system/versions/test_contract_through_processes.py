@@ -66,6 +66,11 @@ class ExpectedFailure(NamedTuple):
 
 EXPECTED_FAILURES: list[ExpectedFailure] = [
     ExpectedFailure(
+        r"test_a_retention_limit_postpones_the_snapshot_of_a_long_load\[.*max_age",
+        "(102, 2)",
+        "a decider with `snapshot_every` stores a snapshot with each command",
+    ),
+    ExpectedFailure(
         "test_the_settings_and_the_class_can_refuse",
         "DID NOT RAISE",
         "A frozen store accepts `erase_person`",
