@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import UNSET
 from msgspec.structs import replace
 
 import pyesdb
@@ -187,6 +188,14 @@ def task(name: str) -> Row:
     )
 
 
+def remove_truncated_order(s: Shop) -> None:
+    s.claim_order()
+    s.nack("skip", s.position)
+    s.store.truncate_stream(s.name, before_version=1)
+    s.submit(c.Scavenge, 0, 1, UNSET, (s.name,))
+    assert not s.ask(q.EventsAt([s.position]))
+
+
 def read_second_page(s: Shop) -> None:
     read = q.ReadStream("ledger", limit=70)
     assert s.ask(q.ContinueRead(read, s.ask(read).following)).events
@@ -205,6 +214,11 @@ QUERIES = [
     query(q.ReadAll(limit=5, until_time=100 * YEAR_US), "as of a time"),
     query(q.ReadAll(select=select.tags("order-0050")), "by tag"),
     query(q.ReadAll(select=select.event_type("Booked"), limit=5), "by type"),
+    query(
+        q.ReadAll(select=select.tags("order-0050"), complete=True),
+        "of a decider",
+        prepare=remove_truncated_order,
+    ),
     call(q.ContinueRead, read_second_page),
     query(q.Examine(50, None, False, 5, counts_removed=True)),
     query(q.EventsAt([1, 50, 150])),

@@ -29,6 +29,7 @@ RecordMap = dict[bytes, list[tuple[bytes, bytes]]]
 
 MARKS_FROM = "marks_from"
 """The `meta` key for the time from which events are marked. Without the key, they always are."""
+ORIGINS_SINCE = 8
 ORIGIN = "origin"
 """The `meta` key for the number that is mixed into marked ids (`node.origins`). 0 means none."""
 DEPLOY_US = 86_400_000_000

@@ -1,4 +1,4 @@
-"""Chooses a store's origin, which makes the ids of its effects' events differ from a predecessor's.
+"""Chooses the origin of a restored or copied store. An empty store gets `Record.new_origin`.
 
 A new tenant may take the id of a purged one, and use the same texts for `to_command_id`. Without an
 origin, the events of both would give the same effect ids (`machine.effects`).
@@ -16,18 +16,10 @@ from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.store.reader import open_file
 
-_ORIGINS_SINCE = 8
-
-
-def build_new_rows(record: Record) -> dict[str, int]:
-    """Return the `meta` rows that give a store an origin of its own."""
-    return {ORIGIN: record.incarnation} if (record.machine or 0) >= _ORIGINS_SINCE else {}
-
 
 def build_draft_rows(record: Record, path: Path, keys: Keys) -> dict[str, int]:
     """Return the `meta` rows for a draft, whose file still has the identity of its source."""
-    new_rows = build_new_rows(record)
-    if not new_rows:
+    if not record.new_origin:
         return {}
     with open_file(path, keys) as reader:
         meta = dict(reader.all("meta"))
@@ -36,7 +28,7 @@ def build_draft_rows(record: Record, path: Path, keys: Keys) -> dict[str, int]:
     if source_id == record.store_id:
         return {}
     origin = meta.get(ORIGIN, 0)
-    default = origin if record.is_replacement else new_rows[ORIGIN]
+    default = origin if record.is_replacement else record.new_origin
     return {
         ORIGIN: meta.get(f"{ORIGIN} {record.store_id}", default),
         f"{ORIGIN} {source_id}": origin,
