@@ -28,7 +28,7 @@ def backup(db: Any, tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("way", ["empty", "copy", "selection", "seed"])
-def test_a_new_tenant_has_other_effect_ids(db: Any, backup: Path, way: str) -> None:
+def test_a_new_tenant_has_other_effect_ids(clock: Any, db: Any, backup: Path, way: str) -> None:
     effect_ids = set[UUID]()
     for _ in range(2):
         if way == "empty":
@@ -39,6 +39,8 @@ def test_a_new_tenant_has_other_effect_ids(db: Any, backup: Path, way: str) -> N
             db.copy_store(
                 "shop", "tenant", select=select.stream("settings") if way == "selection" else None
             )
+        db.store("tenant").append("settings", one())
+        clock.move(days=2)  # a copy with a selector marks no event on its first day
         effect_ids.add(sign_up(db, "tenant"))
         db.remove_store("tenant", purge=True)
     assert len(effect_ids) == 2
