@@ -232,7 +232,7 @@ def test_a_parked_tick_shows_in_the_status_and_ends_nothing(
         healthy = (ScheduleStatus("billing", january(4), 0),)
         rig.until(lambda: equals(worker.status().schedules, healthy))
     assert [tick.due.day for tick in ticks] == days
-    assert store.stats().events == 4
+    assert store.stats().position == 4
 
 
 def test_by_default_ticks_continue_after_one_that_is_already_parked(

@@ -303,6 +303,8 @@ def _check_owner(store: pyesdb.Store, tenant: Tenant) -> bool:
 
 def _has_only_ticks(store: pyesdb.Store, head: int) -> bool:
     """Whether a store is unused, although a worker's schedules may have appended to it."""
+    if not store.stats().streams:  # a scavenge may have freed ticks
+        return True
     with store.read_all(before=head + 1, system=True, hidden=True) as events:
         ticks = takewhile(lambda event: event.stream.startswith(SCHEDULE_PREFIX), events)
         return sum(1 for _ in ticks) == head

@@ -1,6 +1,6 @@
 """Counts the events of schedules, which quotas, statistics and the search for losses leave out."""
 
-from typing import NamedTuple
+from msgspec.structs import replace
 
 from pyesdb.engine.machine.indexes import Ask
 from pyesdb.engine.machine.state import State
@@ -12,21 +12,19 @@ FORGOTTEN = "forgotten ticks"
 """The `meta` key for the freed ticks that no version counts, because a fork has cut the stream."""
 
 
-class TickCounts(NamedTuple):
-    """What a store's remaining ticks add to its counters."""
-
-    events: int
-    bytes: int
-    streams: int
-
-
-def count_ticks(ask: Ask) -> TickCounts:
-    """Count the remaining ticks, without a walk through them."""
-    streams = ask("tick_streams")
-    events = sum(versions for _, _, versions in streams)
-    if streams:
-        events += _read_count(ask, FORGOTTEN) - count_freed(ask)
-    return TickCounts(events, events * TICK_BYTES, len(streams))
+def subtract_ticks(ask: Ask, state: State) -> State:
+    """Return the counters without the remaining ticks and their streams. It reads no tick."""
+    streams = ask("schedule_streams")
+    if not streams:
+        return state
+    appended = sum(versions for _, _, versions in streams) + _read_count(ask, FORGOTTEN)
+    ticks = appended - count_freed(ask)
+    return replace(
+        state,
+        events=state.events - ticks,
+        bytes=state.bytes - ticks * TICK_BYTES,
+        streams=state.streams - len(streams),
+    )
 
 
 def count_freed(ask: Ask) -> int:

@@ -157,6 +157,13 @@ FROM (SELECT position, version FROM by_stream WHERE stream = (SELECT id FROM str
 CROSS JOIN event e ON e.position = n.position CROSS JOIN type t ON t.id = e.type
 LEFT JOIN delivery d ON d.subscription = ?1 AND d.position = e.position;
 
+-- name: count_pruned_between
+-- The removed events between two positions. One append may reach past each of them.
+SELECT coalesce(sum(high - low + 1 - (SELECT count(*) FROM event WHERE position BETWEEN low AND high)), 0)
+FROM (SELECT max(position - (last - first), ?1 + 1) AS low, min(position, ?2 - 1) AS high FROM pruned
+    WHERE position > ?1 AND position <= coalesce((SELECT min(position) FROM pruned WHERE position >= ?2), ?2))
+WHERE low <= high;
+
 -- name: last_touched
 SELECT coalesce(max(touched), 0) FROM stream WHERE name NOT GLOB '$schedule:*';
 

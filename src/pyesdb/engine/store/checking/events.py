@@ -11,6 +11,7 @@ import msgspec
 from pyesdb.engine.machine.append import payload_rows, stored_digest
 from pyesdb.engine.machine.state import KEPT_CREATED, State, decode_state
 from pyesdb.engine.machine.stored_appends import array_header_bytes
+from pyesdb.engine.machine.tick_counts import count_freed
 from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import Row
@@ -20,6 +21,7 @@ from pyesdb.model.commands import digest_of, encoded_size
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_tags, is_json
+from pyesdb.model.names import SCHEDULE_PREFIX
 from pyesdb.model.sql import SqlValue
 
 _PAGE_BYTES = 4 << 20
@@ -46,6 +48,7 @@ class EventCheck:
         """False if some rows were unreadable. The counters are then not compared."""
         self.paths: tuple[str, ...] = ()
         self._last_created = 0
+        self._freed_ticks = 0
         self._kept_to = 0  # up to this position, an event may be older than its entry
         self._state = State()
         self._checked_to = start_position  # the position before the next page
@@ -207,11 +210,16 @@ class EventCheck:
         if not missing:
             return
         pruned = self._query("verify_gone", before, after)
-        if pruned and pruned[0][0] != missing:
+        if not pruned or pruned[0][0] == missing:
+            return
+        unrecorded = missing - pruned[0][0]
+        if 0 < unrecorded <= count_freed(self._query) - self._freed_ticks:
+            self._freed_ticks += unrecorded  # only their total is recorded
+        else:
             self.findings.add(
                 "missing events",
                 f"positions {before + 1}-{after - 1}",
-                f"{missing - pruned[0][0]} events are missing, and no scavenge removed them",
+                f"{unrecorded} events are missing, and no scavenge removed them",
             )
 
     def _check_order(self, row: Row) -> None:
@@ -255,6 +263,8 @@ class EventCheck:
             elif version < swept:
                 message = f"a scavenge removed all versions below {swept}, but this one exists"
             elif previous_position is None:
+                if name.startswith(SCHEDULE_PREFIX) and count_freed(self._query):
+                    continue
                 message = f"version {version - 1} is missing before it"
             else:
                 message = f"version {version - 1} comes after it, at position {previous_position}"
