@@ -319,6 +319,26 @@ def test_custom_metadata_of_changed_streams_needs_a_choice(
     assert target.stream_info("s").custom == ({"owner": "Ada"} if choice == "keep" else {})
 
 
+@pytest.mark.parametrize(
+    "options",
+    [{"keep_versions": False}, {"select": select.stream("s")}, {"transform": lambda event: event}],
+)
+def test_custom_metadata_does_not_stop_a_nightly_copy(
+    source: pyesdb.Store, target: pyesdb.Store, options: dict[str, Any]
+) -> None:
+    deposit(source, "s")
+    copy_events(source, target, **options)
+    source.set_stream_metadata("s", custom={"owner": "Ada"})
+    deposit(source, "s")
+    result = copy_events(source, target, **options)
+    assert result.events == 1
+    assert "Custom metadata left out" in result.warnings[0]
+    assert target.stream_info("s").custom == {}
+    deposit(source, "s")
+    assert not copy_events(source, target, custom_metadata="keep", **options).warnings
+    assert target.stream_info("s").custom == {"owner": "Ada"}
+
+
 def test_custom_metadata_of_other_streams_needs_no_choice(
     source: pyesdb.Store, target: pyesdb.Store, move: Move
 ) -> None:

@@ -152,6 +152,7 @@ def test_csv_rows_of_other_event_stores_are_imported(store: pyesdb.Store, name: 
 @pytest.mark.parametrize(
     ("name", "field", "value"),
     [
+        ("Marten", "is_archived", True),
         ("Marten", "is_skipped", True),
         ("Marten", "branch", "north"),
         ("message-db", "tenant", "acme"),
@@ -176,7 +177,7 @@ def test_an_added_column_needs_an_option(
 @pytest.mark.parametrize("form", ["JSON", "CSV"])
 def test_the_known_columns_of_marten_need_no_option(store: pyesdb.Store, form: str) -> None:
     row, metadata = ROWS["Marten"]
-    known = {"mt_dotnet_type": "Shop.Placed, Shop", "is_archived": True, "is_skipped": False}
+    known = {"mt_dotnet_type": "Shop.Placed, Shop", "is_archived": False, "is_skipped": False}
     write = json.dumps if form == "JSON" else table
     assert one(store, write(row | known)).metadata == metadata
 

@@ -65,7 +65,8 @@ class StreamCarrier:
         self._new_streams: list[str] = []
         self._managed: str | None = None
         """One of the streams that get a tombstone or metadata."""
-        self.warnings: tuple[str, ...] = ()
+        self.warnings: dict[str, str] = {}
+        """One example for each kind of thing that is left out."""
 
     def _find_next_version(self, stream: str) -> int:
         target = self._targets.get(stream)
@@ -163,7 +164,7 @@ class StreamCarrier:
                 f"Snapshots left out, as of {record.stream!r}: they may have values that the "
                 "target has erased. Take new ones there, before it hides their events."
             )
-            self.warnings = (warning,)
+            self.warnings["snapshots"] = warning
         record.snapshots = []
 
     def _takes_custom(self, record: StreamRecord) -> bool:
@@ -176,11 +177,17 @@ class StreamCarrier:
             if self._is_first and target.custom != msgspec.json.decode(record.custom):
                 raise _custom_error(record, "but the target's stream has its own metadata", drop)
             return False
-        if self._custom_metadata is None and (self._is_transformed or not self._keeps_versions):
+        if self._custom_metadata or (self._keeps_versions and not self._is_transformed):
+            return True
+        if self._is_first:
             keep = named("keep_custom", "custom_metadata='keep'")
             problem = "which may not fit its changed or renumbered events"
             raise _custom_error(record, problem, keep + " or " + drop)
-        return True
+        self.warnings["custom"] = (
+            f"Custom metadata left out, as of {record.stream!r}. To choose, set --custom-metadata "
+            "(custom_metadata) to keep or drop."
+        )
+        return False
 
     def _needs_beginning(self, record: StreamRecord, target: Stream | None) -> bool:
         if not self._keeps_versions or record.state == "tombstoned":

@@ -62,7 +62,7 @@ def copy_events(
         keep_created: Whether the events keep their `created`; see `import_events`.
         limits: Whether streams "keep" or "drop" their limits; see `import_events`.
         custom_metadata: Whether streams "keep" or "drop" their custom metadata. By default they
-            keep it. It is required if such a stream is renumbered, or with a `transform`.
+            keep it. A first copy needs it if such a stream is renumbered, or with a `transform`.
         subscriptions: "leave" accepts that `target` lacks the subscriptions of `source`, so its
             consumers handle the events again. Only the first copy needs it.
         batch: The maximum number of events in one transaction.

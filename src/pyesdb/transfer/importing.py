@@ -94,7 +94,7 @@ def import_events(
         limits: Whether the streams of an export "keep" or "drop" their `max_age` and `max_count`.
             It is required if a stream has one that the target lacks.
         custom_metadata: Whether the streams of an export "keep" or "drop" their custom metadata.
-            By default they keep it. It is required if such a stream is renumbered.
+            By default they keep it. A first import needs it if such a stream is renumbered.
         subscriptions: "leave" accepts that the target lacks the exported store's subscriptions, so
             its consumers handle the events again. Only a source's first import needs it.
         dry_run: Read the whole file and compare it with the target, but store and create nothing.

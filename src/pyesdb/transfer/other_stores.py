@@ -155,11 +155,7 @@ FOREIGN_FORMATS = (
         time_field="time_stamp",
     ),
     ForeignFormat(
-        "Marten",
-        "seq_id stream_id type data",
-        _read_marten,
-        "mt_dotnet_type is_archived",
-        "timestamp",
+        "Marten", "seq_id stream_id type data", _read_marten, "mt_dotnet_type", "timestamp"
     ),
     *(
         ForeignFormat("KurrentDB", fields, read_kurrent, DERIVED_FIELDS, "created")
