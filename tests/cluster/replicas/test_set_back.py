@@ -1,15 +1,17 @@
 """In a cluster, a replacement is a removal and then a creation."""
 
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import pyesdb
-from pyesdb import Database, NewEvent
+from pyesdb import Database, NewEvent, operations
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.lifecycle import stores
+from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.engine.sqlite import cipher
 from pyesdb.model.calls import administration as a
 from tests.support.cli.fixtures import run_here
@@ -84,6 +86,27 @@ def test_a_request_that_is_resumed_after_the_removal_creates_the_store(
     assert answer(second, request, carrying_out(second, request), again=True) == "shop"
     assert second.get_store_status("shop") == "frozen"
     assert count_events(nodes) == 1
+
+
+def test_the_bucket_keeps_the_tenant_while_its_id_is_absent(
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def ship_and_list() -> None:
+        shipper.ship()
+        listed.append([store.store_id for store in operations.verify_restore(url).stores])
+
+    listed: list[list[str]] = []
+    url = (tmp_path / "bucket").as_uri()
+    database = prepare(nodes, tmp_path / "backup")
+    with closing(Shipper(node_of(database), url)) as shipper:
+        ship_and_list()
+        with monkeypatch.context() as patch:
+            after_each_call(patch, stores, "record_removal", ship_and_list)
+            database.restore_backup(tmp_path / "backup", replace=True)
+        ship_and_list()
+        database.remove_store("shop")
+        ship_and_list()
+    assert ["shop" in ids for ids in listed] == [True, True, True, False]
 
 
 def test_a_request_on_two_nodes_does_not_remove_its_own_store(

@@ -7,6 +7,8 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.backups import journals
 from pyesdb.engine.shipping import bases
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.shipping import Site, texts_in
@@ -73,6 +75,27 @@ def test_a_set_back_to_the_latest_time_drops_no_unshipped_event(
     last = datetime.fromisoformat(str(caught.value).rpartition(" ")[2])
     operations.restore_store(site.db, "acme", at=last, replace=True, url=url)
     assert texts_in(site.db.store("acme")) == ["first"]
+
+
+@pytest.mark.parametrize("change", ["deletion", "set-back", "described set-back"])
+def test_a_set_back_from_a_url_drops_no_unshipped_change(site: Site, change: str) -> None:
+    if change == "deletion":
+        site.write("acme", "first")
+        site.clock.move(seconds=10)
+        site.db.store("acme").delete_stream("first")
+    else:
+        set_back(site)
+        site.write("acme", "later", ship=False)
+    if change == "described set-back":
+        ship_without_bases(site)
+    before = texts_in(site.db.store("acme"))
+    with pytest.raises(pyesdb.RequestError, match="--at"):
+        operations.restore_store(site.db, "acme", replace=True, url=site.url)
+    assert texts_in(site.db.store("acme")) == before
+    site.restart_shipper()
+    site.shipper.ship()
+    operations.restore_store(site.db, "acme", replace=True, url=site.url)
+    assert texts_in(site.db.store("acme")) == before
 
 
 @pytest.mark.parametrize("state", ["shipped", "removed"])
@@ -147,6 +170,56 @@ def test_the_replaced_store_is_restored_until_the_new_one_has_a_base(
     assert "left out" not in warnings
     site.shipper.ship()
     assert recover(site) == (["***"], "")
+
+
+def test_a_disk_may_be_lost_before_the_new_store_is_ready(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lose_disk(step: str) -> None:
+        if step == "noted StoreCreated":
+            monkeypatch.setattr(reconcile, "hook", lambda _: None)  # the recovery has steps too
+            site.shipper.ship()
+            recovered.append(recover(site)[0])
+
+    recovered: list[list[str] | None] = []
+    site.write("acme", "first")
+    site.db.backup_store("acme", file := site.data.with_name("acme.backup"))
+    site.write("acme", "second")
+    monkeypatch.setattr(reconcile, "hook", lose_disk)
+    site.db.restore_backup(file, replace=True)
+    assert recovered == [["first", "second"]]
+    site.shipper.ship()
+    assert recover(site) == (["first"], "")
+    assert operations.backup_windows(site.url, "acme")[0].removed
+
+
+@pytest.mark.parametrize("erasure", ["redaction", "tombstone", "person"])
+@pytest.mark.parametrize("is_set_back_again", [False, True])
+def test_the_replaced_store_brings_back_nothing_that_the_new_one_has_erased(
+    site: Site, monkeypatch: pytest.MonkeyPatch, erasure: str, *, is_set_back_again: bool
+) -> None:
+    set_back(site)
+    store = site.db.store("acme")
+    if erasure == "redaction":
+        store.redact(1, whole_data=b"gone", reason="ticket 8", elsewhere_ok=True)
+    elif erasure == "tombstone":
+        store.tombstone_stream("name")
+    else:
+        monkeypatch.setattr(journals, "WAIT_S", 0)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(bases, "write_base", fail)
+            with pytest.raises(pyesdb.Unavailable, match="bucket does not have it"):
+                store.erase_person("ada", streams=["name"], reason="ticket 8")
+    if is_set_back_again:
+        site.db.restore_backup(site.data.with_name("acme.backup"), replace=True)
+    site.restart_shipper()
+    ship_without_bases(site)
+    with pyesdb.open(":memory:") as db:
+        report = operations.restore_database(db, site.url)
+        assert "Data was erased" in str(report.errors["acme"])
+        operations.restore_store(db, "acme", url=site.url, undo_erasures=True)
+    site.shipper.ship()
+    assert "***" not in (recover(site)[0] or [])
 
 
 @pytest.mark.parametrize("purge", [False, True])

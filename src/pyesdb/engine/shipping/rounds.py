@@ -13,6 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from pyesdb.engine.node.backups.backup import settings_of
+from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping import bases, folding, objects
 from pyesdb.engine.shipping.bases import BaseOrder, WrittenBase
@@ -248,7 +249,7 @@ class RoundRunner:
         if ids:
             self._record_vanished_stores(erasures)
             for key in sorted({key for id_ in ids for key in catalog.list_incarnations(id_)}):
-                if key in stores:
+                if key in stores and not self._awaits_replacement(stores[key].record):
                     self._add_description(stores[key])
         candidates = (
             stores.values() if is_reloaded else [stores[key] for key in erasures if key in stores]
@@ -258,6 +259,14 @@ class RoundRunner:
             for store in candidates
             if not self._is_shipped(store) and self._detect_change(store)
         }
+
+    def _awaits_replacement(self, record: Record) -> bool:
+        """Whether a removal must wait, because a restore would lack both stores of a set-back."""
+        current = self._node.catalog.get(record.store_id)
+        if record.ready or not record.is_replaced or current is None:
+            return False
+        is_starting = current.exists and current.incarnation not in self.stores.all
+        return is_starting or current.incarnation == record.incarnation
 
     def _add_description(self, store: LocalStore) -> None:
         node, record = self._node, store.record
