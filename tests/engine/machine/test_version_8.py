@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from pyesdb.engine.machine.effects import ORIGIN
-from pyesdb.engine.machine.removed_tags import may_select_removed
+from pyesdb.engine.machine.removed_types import may_select_removed
 from pyesdb.engine.store.offline import fork
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Refused
