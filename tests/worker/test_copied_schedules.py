@@ -1,25 +1,28 @@
 """Under another id, a store's ticks begin afresh. Under its own id, the pending tick stays."""
 
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+import pyesdb
 from pyesdb import NewEvent
 from pyesdb.testing import FrozenClock, frozen_clock
+from tests.support.cluster.served import Served
 from tests.support.scale.fixtures import not_replayed  # noqa: F401  (files are replaced)
 from tests.support.worker.billing import Billing, january
 from tests.support.worker.harness import Harness
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 def clock() -> Iterator[FrozenClock]:
     with frozen_clock() as frozen:
         yield frozen
 
 
 @pytest.fixture
-def billing(local: Harness, clock: FrozenClock) -> Billing:
+def billing(clock: FrozenClock, local: Harness) -> Billing:
     """On 10 January, t-a has a parked tick of the 1st, and a pending one of the 2nd."""
     billing = Billing(local)
     local.db.create_store("t-a").append("settings", NewEvent("E"))
@@ -79,3 +82,15 @@ def test_with_after_a_copy_gets_the_ticks_since_its_creation(
     clock.set(january(12, 0))
     local.db.thaw_store("t-b")
     assert billing.run(after=january(1, 0)) == [10, 11]
+
+
+@pytest.mark.slow
+def test_a_cluster_drops_the_ticks_of_a_recovered_store(served: Served, tmp_path: Path) -> None:
+    with pyesdb.open(served.url(1), timeout=60) as db:
+        rig = Harness(db, served.url(0), tmp_path, is_async=False)
+        db.create_store("t-a").append("settings", NewEvent("E"))
+        served.nodes.catch_up()
+        Billing(rig).run()
+        assert len(db.store("t-a").subscriptions()) == 1
+        recover(rig, "t-b")
+        assert (db.store("t-b").subscriptions(), db.store("t-b").stats().events) == ([], 1)

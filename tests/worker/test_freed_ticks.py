@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ from pyesdb.model.calls import queries as q
 from pyesdb.operations.cleanup import read_write_time
 from pyesdb.projections import RebuildRefused
 from pyesdb.testing import FrozenClock, frozen_clock
+from tests.support.cluster.served import Served
 from tests.support.scale.fixtures import not_replayed  # noqa: F401  (files are replaced)
 from tests.support.scale.tools import node_of
 from tests.support.worker.billing import Billing, january
@@ -250,3 +252,21 @@ def test_the_file_does_not_grow_with_the_ticks(
     assert (projection.status(store, into).loss, store.verify().ok) == (None, True)
     projection.rebuild(store, into)
     assert local.count("t-a") == 2
+
+
+@keeps_two
+@pytest.mark.slow
+def test_all_replicas_free_the_same_ticks(
+    served: Served, tmp_path: Path, clock: FrozenClock
+) -> None:
+    with pyesdb.open(served.url(1), timeout=60) as db:
+        rig = Harness(db, served.url(0), tmp_path, is_async=False)
+        store, billing = db.create_store("t-a"), Billing(rig)
+        served.nodes.catch_up()
+        clock.set(january(6))  # a cluster's log ignores this clock, so the ticks must be past
+        assert billing.run(after=january(1, 0)) == [1, 2, 3, 4, 5, 6]
+        store.scavenge()
+        for node in range(3):
+            with pyesdb.open(served.url(node) + "?consistency=linearizable", timeout=60) as other:
+                assert list_ticks(other.store("t-a")) == [4, 5, 6]
+                assert other.store("t-a").verify().ok
