@@ -82,7 +82,7 @@ def required_rights(call: object, store_id: str) -> list[Need]:
     match call:
         case c.AppendEvents(created=tuple()):  # it changes what the store says about the past
             return [("write", store_id), ("manage", store_id)]
-        case c.AppendEvents():
+        case c.AppendEvents() if not isinstance(call, c.ReplaceTick):  # that settles an event, too
             return [("write", store_id)]
         case q.SqlWithLimits() if (
             call.max_rows > limits.SQL_ROWS_MAX or call.cpu_s > limits.SQL_CPU_MAX_S
