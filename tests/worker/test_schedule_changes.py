@@ -1,7 +1,7 @@
 """A schedule changes its times, skips missed ticks, or runs on request. No period runs twice."""
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
@@ -12,16 +12,20 @@ import pytest
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb import select
+from pyesdb import operations, select
 from pyesdb.api.for_workers import store_backend
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.model import commands as c
 from pyesdb.model.calls import validation
 from pyesdb.model.ticks import IN_UTC, ScheduledTick, append_tick, replace_tick, to_series
+from pyesdb.server.access.rights import required_rights
 from pyesdb.testing import FrozenClock, frozen_clock
 from pyesdb.worker import Tick, Worker
 from pyesdb.worker.cron import Cron
 from pyesdb.worker.schedules import Recurrence
 from tests.support.cluster.served import Served
+from tests.support.scale.fixtures import not_replayed  # noqa: F401  (files are replaced)
 from tests.support.summaries import close_stores, run_until_quiet
 from tests.support.waiting import reaches
 from tests.support.worker.harness import Harness, result_of
@@ -78,6 +82,21 @@ class Billing:
         with pytest.raises(ZeroDivisionError):
             worker.run_until_idle()
 
+    def park(self, cron: str, **options: Any) -> None:
+        """Let the first due tick fail for good. `run_until_idle` would count no attempt."""
+        is_first = iter([True])
+
+        def handle(_: Any, tick: Tick) -> None:
+            if next(is_first, False):
+                raise ValueError("The provider is down.")
+            self.ticks.append(tick)
+
+        worker = self.rig.worker()
+        worker.schedule("billing", cron, max_retries=0, **options)(handle)
+        with self.rig.running(worker):
+            self.rig.until(lambda: self.store.subscription_info("billing").parked)
+        self.run(cron, **options)
+
     def has_distinct_effects(self) -> bool:
         return len({tick.effect_id("invoice") for tick in self.ticks}) == len(self.ticks)
 
@@ -108,6 +127,40 @@ def test_the_pending_tick_moves_within_its_period(
     clock.set(at(f"{until} 00:00"))
     assert billing.run(after) == times
     assert billing.has_distinct_effects()
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "day", "expected"),
+    [
+        (MONTHLY, "0 3 30 * *", "2030-02-01", "2030-03-30"),  # its week has 30 January
+        (MONTHLY, "0 3 29 * *", "2030-02-01", "2030-03-29"),
+        ("0 3 10 * *", "0 3 31 * *", "2030-04-10", "2030-05-31"),  # 31 March is nearer
+        ("0 3 1 1 *", "0 3 31 12 *", "2030-01-01", "2030-12-31"),  # its week begins in 2029
+        ("0 3 31 12 *", "0 3 1 1 *", "2030-12-31", "2030-01-01"),  # its week ends in 2031
+        ("0 3 * * FRI", "0 3 * * WED", "2030-02-01", "2030-01-30"),
+    ],
+)
+def test_no_tick_moves_to_a_neighbouring_period(
+    before: str, after: str, day: str, expected: str
+) -> None:
+    due = datetime.fromisoformat(f"{day} 03:00Z")
+    assert Cron("billing", before, "UTC").find_last(due) == due
+    assert f"{Cron('billing', after, 'UTC').find_in_period(due.date()):%Y-%m-%d}" == expected
+
+
+@pytest.mark.usefixtures("not_replayed")
+@pytest.mark.parametrize("options", [{}, {"after": at("01-01 12:00")}])
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_restored_store_loses_no_period_of_a_changed_schedule(
+    local: Harness, clock: FrozenClock, options: dict[str, Any], *, is_removed: bool
+) -> None:
+    billing = Billing(local, MONTHLY, **options)
+    local.db.backup_store("t-a", local.folder / "backup")
+    clock.set(at("03-10 00:00"))
+    if is_removed:
+        local.db.remove_store("t-a")
+    local.db.restore_backup(local.folder / "backup", as_="t-a", replace=not is_removed)
+    assert billing.run("0 4 1 * *", **options) == ["02-01 04:00", "03-01 04:00"]
 
 
 def test_a_moved_tick_keeps_its_effect_ids_and_is_not_early(
@@ -203,6 +256,17 @@ def test_a_start_recalls_a_tick_that_another_release_has_moved_far(
     clock.set(at("01-11 12:00"))
     assert billing.run(YEARLY) == []
     assert billing.run(DAILY) == ["01-10 03:00", "01-11 03:00"]
+
+
+@pytest.mark.parametrize("before", ["0 5 12 1 *", "0 3 12 1 *", "0 5 * * SAT", DAILY])
+def test_a_reset_runs_no_replaced_tick(local: Harness, clock: FrozenClock, before: str) -> None:
+    billing = Billing(local, before)
+    billing.run(DAILY)
+    billing.run_now()
+    billing.run(DAILY)
+    billing.store.reset_subscription("billing", after=0)
+    clock.set(at("01-12 12:00"))
+    assert billing.run(DAILY) == ["01-10 00:00", "01-10 03:00", "01-11 03:00", "01-12 03:00"]
 
 
 def test_a_running_worker_replaces_no_tick(local: Harness, clock: FrozenClock) -> None:
@@ -326,6 +390,7 @@ def test_missed_last_runs_only_the_newest_tick(
     [tick] = billing.ticks
     assert tick.effect_id("mail") == Tick("billing", "t-a", tick.due).effect_id("mail")
     assert billing.store.subscription_info("billing").deferred == 1
+    assert len(list(billing.store.read_all(system=True))) <= 3  # no event for each missed time
 
 
 def test_missed_last_still_retries_a_tick_that_has_begun(
@@ -336,6 +401,16 @@ def test_missed_last_still_retries_a_tick_that_has_begun(
     billing.fail_once(DAILY, missed="last")
     clock.set(at("01-15 12:00"))
     assert billing.run(DAILY, missed="last") == ["01-10 03:00", "01-15 03:00"]
+
+
+def test_missed_last_replays_a_tick_that_was_parked_after_an_outage(
+    local: Harness, clock: FrozenClock
+) -> None:
+    billing = Billing(local, DAILY)
+    clock.set(at("01-11 12:00"))
+    billing.park(DAILY)
+    billing.store.replay_parked("billing")
+    assert billing.run(DAILY, missed="last") == ["01-10 03:00"]
 
 
 def test_a_skipped_tick_stays_skipped_after_a_kill(
@@ -390,6 +465,14 @@ def test_an_extra_tick_neither_moves_nor_is_skipped(
     assert billing.run("0 4 * * *", **options) == ["01-10 00:00", "01-10 04:00"]
 
 
+def test_missed_last_skips_no_extra_tick(local: Harness, clock: FrozenClock) -> None:
+    billing = Billing(local, DAILY)
+    clock.set(at("01-10 12:00"))
+    billing.run_now()
+    clock.set(at("01-12 12:00"))
+    assert billing.run(DAILY, missed="last") == ["01-10 12:00", "01-12 03:00"]
+
+
 @pytest.mark.slow
 def test_a_cluster_replaces_a_tick_and_runs_one_now(served: Served, tmp_path: Path) -> None:
     with pyesdb.open(served.url(1), timeout=60) as db:
@@ -424,6 +507,48 @@ def test_run_now_is_refused_while_a_tick_is_unfinished(local: Harness, clock: Fr
     with pytest.raises(pyesdb.ConflictError, match="unfinished tick"):
         billing.run_now()
     assert billing.run(DAILY) == ["01-10 03:00"]
+
+
+def test_run_now_works_beside_a_parked_tick(local: Harness, clock: FrozenClock) -> None:
+    billing = Billing(local, DAILY)
+    clock.set(at("01-10 09:00"))
+    billing.park(DAILY)
+    billing.run_now()
+    assert billing.run(DAILY) == ["01-10 09:00"]
+    billing.store.replay_parked("billing")
+    assert billing.run(DAILY) == ["01-10 03:00"]
+
+
+def test_run_now_names_the_replay_if_a_parked_tick_blocks_it(
+    local: Harness, clock: FrozenClock
+) -> None:
+    billing = Billing(local, DAILY, on_poison="park_stream")
+    clock.set(at("01-10 09:00"))
+    billing.park(DAILY, on_poison="park_stream")
+    with pytest.raises(pyesdb.ConflictError, match="replay it"):
+        billing.run_now()
+
+
+def test_run_now_leaves_a_tick_that_is_already_due(local: Harness, clock: FrozenClock) -> None:
+    billing = Billing(local, DAILY)
+    clock.set(at("01-10 03:00"))
+    billing.run_now()
+    assert billing.run(DAILY) == ["01-10 03:00", "01-10 03:00"]
+    assert billing.has_distinct_effects()
+
+
+def test_a_restore_replays_replaced_ticks(local: Harness, clock: FrozenClock) -> None:
+    billing, url = Billing(local, YEARLY), (local.folder / "bucket").as_uri()
+    with closing(Shipper(node_of(local.db), url)) as shipper, pyesdb.open(":memory:") as target:
+        shipper.ship()
+        billing.run(DAILY)
+        billing.run_now()
+        shipper.ship()
+        operations.restore_store(target, "t-a", url=url)
+        clock.set(at("01-10 03:00"))
+        billing.declare(DAILY).run_until_idle(target)
+        assert target.store("t-a").subscription_info("billing").deferred == 1
+    assert [tick.due for tick in billing.ticks] == [at("01-10 00:00"), at("01-10 03:00")]
 
 
 def test_extra_ticks_count_for_no_quota(local: Harness) -> None:
@@ -477,6 +602,27 @@ def test_only_ticks_of_one_schedule_replace_a_tick() -> None:
         replace_tick(STREAM, 0, 1, tick, tick, tick),
         replace_tick(STREAM, 0, 1),
         replace(good, appends=good.appends[:1] + other),
+        replace(good, begins=(STREAM,)),
+        replace(good, created=(1, 1)),
+        replace(good, appends=(c.stream_append(STREAM, 0, []),)),
     ]:
         with pytest.raises(pyesdb.InvalidEvent):
             validation.admit(replace(bad, digest=c.recompute_digest(bad)))
+    with pytest.raises(pyesdb.RequestError, match="position"):
+        validation.admit(replace(good, position=1 << 63))
+
+
+def test_replacing_a_tick_needs_the_rights_of_a_consumer() -> None:
+    command = replace_tick(STREAM, 0, 1, ScheduledTick(at("01-10 03:00"), to_series("billing")))
+    assert required_rights(command, "t-a") == [("write", "t-a"), ("read", "t-a")]
+
+
+def test_no_tick_replaces_the_deferred_event_of_a_consumer(local: Harness) -> None:
+    store, worker = local.db.create_store("t-a"), local.worker()
+    store.append("order", pyesdb.NewEvent("E"))
+    worker.consumer("billing", select.everything)(lambda *_: timedelta(days=3))
+    worker.run_until_idle()
+    tick = ScheduledTick(at("01-10 03:00"), to_series("billing"))
+    with pytest.raises(pyesdb.ConditionFailed):
+        store_backend(store).submit(replace_tick(STREAM, -1, 1, tick))
+    assert store.subscription_info("billing").deferred == 1

@@ -60,7 +60,8 @@ class Cron:
 
     def find_last(self, until: datetime) -> datetime:
         """Return the last due time up to a time."""
-        start = (until.astimezone(UTC) + SECOND).astimezone(self.zone)
+        # start later, because cronsim searches by the wall clock, which may repeat an hour
+        start = (until.astimezone(UTC) + timedelta(hours=2)).astimezone(self.zone)
         earlier = CronSim(self._fields, start, reverse=True)
         return next(due for due in earlier if to_us(due) <= to_us(until))
 
@@ -70,7 +71,7 @@ class Cron:
         return min(candidates, key=lambda due: abs(to_us(due) - to_us(moment)))
 
     def find_in_period(self, day: date) -> datetime | None:
-        """Return the only due time of a local day, or else of its month, its week or its year."""
+        """Return the only due time of a local day, or else of a longer period around it."""
         for first_day, end_day in _iter_periods(day):
             before = datetime.combine(first_day, time(), self.zone).astimezone(UTC) - SECOND
             due = self.find_next(before)
@@ -82,9 +83,10 @@ class Cron:
 def _iter_periods(day: date) -> Iterator[tuple[date, date]]:
     """Yield the first day of each period around a day, and the first day of the next period."""
     yield day, day + timedelta(days=1)
-    # The month precedes the week, because a week may have the due time of another month.
     month = day.replace(day=1)
     yield month, (month + timedelta(days=31)).replace(day=1)
+    yield date(day.year, 1, 1), date(day.year + 1, 1, 1)
+    yield month, (month + timedelta(days=62)).replace(day=1)  # this month may lack a 31st
+    # The week is last, because it may have the due time of another month or year.
     monday = day - timedelta(days=day.weekday())
     yield monday, monday + timedelta(weeks=1)
-    yield date(day.year, 1, 1), date(day.year + 1, 1, 1)

@@ -5,6 +5,7 @@ import shutil
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from pyesdb import NewEvent
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.operations import restore_store
 from pyesdb.operations.cluster import describe
+from pyesdb.worker import Worker
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import SECRET, program  # noqa: F401  (a fixture)
 from tests.support.cluster.serving import Cluster, Node
@@ -290,6 +292,36 @@ def test_a_cluster_and_its_backups_can_be_downgraded_to_a_release(
     assert restored(f"restore_store(db, 'today-a', url={url!r})") == types
     cluster.run(LATEST, "abc")
     cluster.write("returned")
+    cluster.check()
+
+
+@pytest.mark.long
+def test_schedules_run_before_the_upgrade_and_ticks_are_replaced_after_it(cluster: Mixed) -> None:
+    def run_schedule(name: str, cron: str) -> Worker:
+        worker = Worker(cluster.url(name), prefix="released-")
+        worker.schedule("billing", cron, tz="Europe/Berlin")(lambda *_: None)
+        worker.run_until_idle(timeout=60)
+        return worker
+
+    def list_months(worker: Worker) -> list[int]:
+        return [due.month for due in worker.next_ticks("billing").values()]
+
+    month = (datetime.now(UTC) + timedelta(days=180)).month
+    cluster.run("today", "a")
+    run_schedule("a", f"0 3 1 {month} *")
+    for name in "ab":
+        worker = run_schedule(name, "0 3 * * *")
+        assert list_months(worker) == [month] * 3
+        for store_id in cluster.written:
+            with pytest.raises(pyesdb.NewerFormat, match=r"(?i)upgrade"):
+                worker.run_now("billing", store_id=store_id)
+    cluster.run("today", "bc")
+    with pytest.raises(pyesdb.NewerFormat, match="pyesdb cluster upgrade"):
+        worker.run_now("billing", store_id="released-a")
+    cluster.wait_for("upgrade")
+    worker = run_schedule("a", "0 3 * * *")
+    assert month not in list_months(worker)
+    worker.run_now("billing", store_id="released-a")
     cluster.check()
 
 

@@ -128,9 +128,7 @@ async def list_schedule_states(
     declaration: Declaration, name: object, database: EitherDatabase
 ) -> dict[str, ScheduleState]:
     """See `Worker.schedule_states`. It opens only the stores whose summaries lack the state."""
-    plan = find_plan(declaration, name)
-    if not isinstance(plan, SchedulePlan):
-        raise RequestError(f"{plan.name!r} is not a schedule, so it has no ticks.")
+    plan = find_schedule(declaration, name)
     states = await list_states(declaration, database)
     running = [store_id for store_id, state in states.items() if state == "running"]
     schedules: dict[str, ScheduleState] = {}
@@ -195,6 +193,14 @@ def find_plan(declaration: Declaration, name: object) -> Plan:
             f"{', '.join(declaration.plans) or 'none'}."
         )
     return declaration.plans[name]
+
+
+def find_schedule(declaration: Declaration, name: object) -> SchedulePlan:
+    """Return the schedule with this name. Raises RequestError."""
+    plan = find_plan(declaration, name)
+    if not isinstance(plan, SchedulePlan):
+        raise RequestError(f"{plan.name!r} is not a schedule, so it has no ticks.")
+    return plan
 
 
 async def list_states(declaration: Declaration, database: EitherDatabase) -> dict[str, str]:
