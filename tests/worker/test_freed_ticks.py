@@ -10,7 +10,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.api.for_workers import store_backend
-from pyesdb.engine.machine import freeing_ticks
+from pyesdb.engine.machine import ticks
 from pyesdb.engine.node import scavenging
 from pyesdb.engine.node.summaries.reading import read_facts
 from pyesdb.engine.sqlite.files import edit_staging
@@ -34,7 +34,7 @@ def clock() -> Iterator[FrozenClock]:
 
 @pytest.fixture
 def _keep_two(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(freeing_ticks, "KEPT", 2)
+    monkeypatch.setattr(ticks, "KEPT", 2)
 
 
 keeps_two = pytest.mark.usefixtures("_keep_two")
@@ -102,7 +102,7 @@ def test_ticks_that_a_reset_will_repeat_stay(local: Harness, clock: FrozenClock)
 def test_version_7_frees_nothing(
     local: Harness, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(freeing_ticks, "FREES_TICKS_SINCE", 99)
+    monkeypatch.setattr(ticks, "FREES_TICKS_SINCE", 99)
     billing, store = start(local)
     clock.set(january(6))
     billing.run()

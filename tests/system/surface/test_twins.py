@@ -17,7 +17,7 @@ DIFFERENT = {
     "Store": {
         *("_iter_parked", "_iter_streams", "parked", "streams"),  # as above
         *("consume", "follow", "load", "read", "read_all"),  # async ones start when first awaited
-        *("_begin_read", "_read"),  # as above
+        *("_begin_read", "_read", "_read_selected"),  # as above
         *("handle", "state"),  # each API has its own runner
         "_wait",  # it blocks a thread or suspends a task
     },

@@ -14,7 +14,10 @@ from tests.support.versions.fixtures import LATEST, Sources
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 CHANGED_SIGNATURES: list[str] = []
-CHANGED_FACTS: list[str] = []
+CHANGED_FACTS = [
+    "pyesdb.worker.AsyncWorker.consumer: hidden=True",
+    "pyesdb.worker.Worker.consumer: hidden=True",
+]
 """Both lists have what has changed on purpose. CHANGELOG.md gives the upgrade step of each."""
 INTERNAL_FACTS = re.compile(
     r"pyesdb\.projections\.(Async)?Projection(\.|: )(is_unattended|on_set_up|replaced_history"
