@@ -127,6 +127,26 @@ def test_a_state_may_gain_a_field_but_not_lose_one(db: Any, own_store: Any) -> N
     assert deposit(store, with_fields("balance", "limit", "fees")).balance == 20
 
 
+@dataclass
+class Account:
+    balance: int = 0
+
+
+@pytest.mark.parametrize(
+    ("function", "first", "second"),
+    [(evolve, 0, 1000), (evolve, 0.5, 1.5), (add, Account(), Account(balance=1000))],
+)
+def test_a_decider_adopts_no_snapshot_of_another_initial_state(
+    db: Any, own_store: Any, function: Any, first: Any, second: Any
+) -> None:
+    store = release(db, own_store)
+    deposit(store, account(function, initial=lambda: first))
+    hide_all(own_store)
+    with pytest.raises(IncompleteState, match="initial state"):
+        deposit(store, account(function, initial=lambda: second))
+    assert deposit(release(db, own_store, "note"), account(function, initial=lambda: first))
+
+
 def test_the_error_names_the_source_of_a_renamed_evolve(db: Any, own_store: Any) -> None:
     store = release(db, own_store)
     deposit(store, account())
@@ -156,6 +176,29 @@ def test_max_age_loses_no_state_of_a_quiet_stream(
     clock.move(hours=1)
     bank.scavenge()
     assert deposit(store, account(), interval=10) == 50
+
+
+@pytest.mark.parametrize("late_versions", [(1, 2), (1, 3), (2, 3)])
+def test_the_last_of_several_concurrent_commands_stores_its_snapshot(
+    db: Any, own_store: Any, rival: Any, late_versions: tuple[int, int]
+) -> None:
+    store = release(db, own_store)
+    own_store.set_stream_metadata("a", max_age=3600, missing_ok=True)
+    deposit(store, account())
+    hide_all(own_store)
+    [base] = own_store.list_snapshots(stream="a")
+    own_store.append("a", [NewEvent("Deposited", {"amount": 10}) for _ in range(3)])
+
+    def decide(_: int) -> NewEvent:
+        for version in late_versions:  # the snapshots of earlier commands displace the loaded one
+            data = {"kind": "int", "state": 10 * (version + 1)}
+            rival.record_snapshot(base.source, "a", version, data, base.metadata)
+        rival.delete_snapshot(base.source, "a", base.version)
+        return NewEvent("Deposited", {"amount": 10})
+
+    store.handle(account(), "a", decide, snapshot_every=10)
+    hide_all(own_store)
+    assert store.state(account(), "a").state == 50
 
 
 @pytest.mark.parametrize(("interval", "complete"), [(None, True), (10, False)])
@@ -205,6 +248,28 @@ def test_only_the_sources_of_the_last_two_deploys_stay(
 def test_a_decider_with_a_shared_name_deletes_no_source(db: Any, own_store: Any, kind: str) -> None:
     deploy_four_times(db, own_store, SHARED_NAMES[kind])
     assert len({kept.source for kept in own_store.list_snapshots(stream="a")}) == 4
+
+
+def weighted(balance: int, event: Any, rate: int = 1) -> int:
+    return balance + event.amount * rate
+
+
+@pytest.mark.parametrize("difference", ["partial", "state class"])
+def test_deciders_with_one_function_keep_each_others_snapshots(
+    db: Any, own_store: Any, difference: str
+) -> None:
+    if difference == "partial":
+        functions = partial(weighted, rate=2), partial(weighted, rate=3), weighted
+        deciders = [account(function) for function in functions]
+    else:
+        classes = [make_dataclass(name, [], bases=(Account,), module=__name__) for name in "ABC"]
+        deciders = [account(add, initial=cls) for cls in classes]
+    store = release(db, own_store)
+    for decider in deciders:
+        deposit(store, decider)
+    expected = store.state(deciders[0], "a").state
+    own_store.truncate_stream("a", before_version=1)
+    assert store.state(deciders[0], "a").state == expected
 
 
 @pytest.mark.parametrize("limit", [{"max_count": 99}, {"max_age": 3600}], ids=["count", "age"])

@@ -19,7 +19,7 @@ from pyesdb.deciders.folding import Fold
 from pyesdb.deciders.snapshots import SnapshotCodec, UnstorableState
 from pyesdb.model import errors as e
 from pyesdb.model.calls.outcomes import Done
-from pyesdb.model.calls.queries import Head
+from pyesdb.model.calls.queries import Head, Snapshots
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import Snapshot, StreamInfo, build_snapshot
@@ -124,9 +124,13 @@ class SnapshotWriter[S]:
         for attempt in range(LOADS):
             base = await self._read_base(decided)
             is_base_gone = base is None and decided.snapshot is not None
+            if is_base_gone:
+                base = await self._find_successor(decided)
+                if base is not None and base.version >= version:
+                    return  # it covers this command
             if base is None and await self._is_deleted(decided, version - decided.stored_count):
                 return
-            if is_base_gone and not decided.has_only_visible_events(version):
+            if base is None and is_base_gone and not decided.has_only_visible_events(version):
                 return  # nothing else has that state, so the next load finds it incomplete
             fold = None if attempt or is_base_gone else decided.replay()
             if fold is None:
@@ -186,6 +190,12 @@ class SnapshotWriter[S]:
             return await result_of(self._store.read_snapshot(fold.source, self._stream, fold.base))
         except e.SnapshotNotFound:
             return None
+
+    async def _find_successor(self, fold: Fold[S]) -> Snapshot | None:
+        """Return the snapshot of a concurrent command that has displaced a fold's own."""
+        query = Snapshots(None, self._stream, fold.source)
+        snapshots = await result_of(self._store._ask(query))
+        return next((snapshot for snapshot in snapshots if snapshot.version > fold.base), None)
 
     async def _is_deleted(self, fold: Fold[S], loaded_version: int) -> bool:
         """True if the stream may have been deleted since the load. The fold has no stored base."""

@@ -77,6 +77,9 @@ class SnapshotCodec[S]:
         code = version is None
         inputs = describe_value(evolve)
         initial_text = self._encode_initial_state(initial_state, initial())
+        self._initial_state = initial_state
+        self._initial_data = self._round_trip(initial_state)[0] if initial_text else b""
+        """The initial state as a snapshot's data, unless it differs from call to call."""
         parts = [*_describe_kinds(self._kinds, code=code, aliases=True), initial_text]
         if code:
             classes = [get_origin(kind) or kind for kind in self._kinds.values()]
@@ -117,7 +120,10 @@ class SnapshotCodec[S]:
         names = sorted(types)
         made_by = self._compute_digest(self._base_digest, names)
         metadata: dict[str, object] = {"types": names, "made_by": made_by}
-        metadata["own_name"] = self._has_own_name  # the machine reads this field
+        metadata["own_name"] = self._has_own_name  # the machine reads this field and the next
+        metadata["initial_kind"] = type(self._initial_state).__name__
+        if self._has_own_name and self.version is not None:
+            metadata["initial"] = self._initial_data.decode()
         if first_version:
             metadata["first_version"] = first_version
         return metadata
@@ -160,9 +166,18 @@ class SnapshotCodec[S]:
         if not self._has_own_name or snapshot.metadata.get("own_name") is False:
             return False  # another decider may have stored it
         try:
-            return not find_ignored_fields(snapshot.data, lambda data: _to_data(self.decode(data)))
+            lost = find_ignored_fields(snapshot.data, lambda data: _to_data(self.decode(data)))
+            return not lost and self._has_same_initial_state(snapshot)
         except RequestError, msgspec.DecodeError:
             return False
+
+    def _has_same_initial_state(self, snapshot: Snapshot) -> bool:
+        """Compare decoded states, so that a new field has its default. An unknown state passes."""
+        stored = snapshot.metadata.get("initial")
+        if not (stored and self._initial_data):
+            return True
+        decoded = self.decode(str(stored).encode())
+        return self._is_equal(self._initial_state, self._initial_data, decoded)
 
     # -- states and their data
 

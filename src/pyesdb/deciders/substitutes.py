@@ -9,8 +9,8 @@ _ADOPT = (
     "pass version=1 to the Decider, which then adopts the snapshot."
 )
 _GO_BACK = (
-    "Their snapshot was stored with another version, state class or event class. To use it, go "
-    "back to that declaration."
+    "Their snapshot was stored with another version, initial state, state class or event class. "
+    "To use it, go back to that declaration."
 )
 _COPY = "If its state is still right, copy the snapshot to the source {!r} with record_snapshot."
 _RENAMED = "The source {!r} has their snapshot. If evolve was renamed or moved, undo that."

@@ -1,5 +1,7 @@
 """Snapshots: stored by stream, source and version. A snapshot is deleted with its stream."""
 
+import msgspec
+
 from pyesdb.engine.machine.hiding import find_last_hiding
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.state import RECOVERED_AT, REDACTED_AT, Stream
@@ -13,8 +15,15 @@ SKIPS_DELETED_STATES_SINCE = 6
 PRUNES_SNAPSHOTS_SINCE = 8
 """The first machine version that deletes the snapshots that a decider no longer needs."""
 _KEPT_UNDER_MAX_AGE = 2
-_OWN_NAME = b'"own_name":true'
-"""In a snapshot's metadata: no other decider has the name with which its source begins."""
+
+
+class _Author(msgspec.Struct):
+    """What a snapshot's metadata says about its decider. In 0.7.0, it had neither field."""
+
+    own_name: bool | None = None
+    """False if deciders with other functions have the name with which the source begins."""
+    initial_kind: str | None = None
+    """The class of the initial state, because one function may evolve several classes."""
 
 
 def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
@@ -43,7 +52,7 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
     if command.loaded_at and tx.meta["machine"] >= PRUNES_SNAPSHOTS_SINCE:
         if stream.max_age is not None or tx.settings.max_age is not None:
             keep = min(keep or _KEPT_UNDER_MAX_AGE, _KEPT_UNDER_MAX_AGE)  # each command stores one
-        elif _OWN_NAME in command.metadata and _keeps_all_events(tx, stream):
+        elif _keeps_all_events(tx, stream):
             _drop_old_sources(tx, command)
     tx.run("add_snapshot", command.source, command.stream, command.version, tx.now, *content)
     if keep:
@@ -66,6 +75,9 @@ def _drop_old_sources(tx: Tx, command: RecordSnapshot) -> None:
 
     The previous release may still run, or come back.
     """
+    author = _read_author(command.metadata)
+    if not author.own_name:
+        return
     if (command.source,) in tx.all("snapshot_sources_since", command.stream, 0):
         return
     name = _get_decider_name(command.source)
@@ -73,8 +85,20 @@ def _drop_old_sources(tx: Tx, command: RecordSnapshot) -> None:
     for source, version, created in tx.all("snapshots_since", command.stream, 0):
         if _get_decider_name(source) == name:
             newest[source] = created, version
-    for source in sorted(newest, key=newest.__getitem__)[:-1]:
+    own_sources: list[str] = []
+    for source in sorted(newest, key=newest.__getitem__):
+        [(_, _, metadata, _)] = tx.all("snapshot", command.stream, source, newest[source][1])
+        if _read_author(metadata) in (author, _Author()):
+            own_sources.append(source)
+    for source in own_sources[:-1]:
         tx.all("drop_snapshots", command.stream, source)
+
+
+def _read_author(metadata: bytes) -> _Author:
+    try:
+        return msgspec.json.decode(metadata, type=_Author)
+    except ValueError, RecursionError:  # no decider has written it
+        return _Author(own_name=False)
 
 
 def _get_decider_name(source: str) -> str:
