@@ -240,7 +240,9 @@ class ErasurePlan:
             fields = people.select_person(self._job.fields, event, self._job.person)
             self._values |= self._find_values(event, fields)
             if b"@" in event.data:
-                for address in _ADDRESS.findall(self._to_undeclared_text(event)):
+                # The metadata often has the address of a clerk, as the whole store does.
+                in_data = _find_addresses(to_searchable(event.data).casefold())
+                for address in in_data & _find_addresses(self._to_undeclared_text(event)):
                     self._undeclared.setdefault(address, event.type)
 
     def _read_candidates(self, queries: Sequence[_Query], past: int) -> Iterator[RecordedEvent]:
