@@ -96,6 +96,8 @@ async def erase_store(visit: Visit) -> ActionForm:
             warnings = [formats.sentence(error), f"To repeat it, run `pyesdb {command}`."]
             return ActionResult(text, back, warnings=warnings)
         note = " Any backups in a bucket stay." if keep or is_set_back else ""
+        if keep and visit.options.nodes:
+            note += " Each node deletes its files when it is running."
         return ActionResult(f"Erased the store {store_id}.{note}", back)
 
     about = f"This deletes {formats.size(store.bytes)} of data permanently"
