@@ -177,8 +177,9 @@ def test_a_person_whom_only_a_backup_has_is_erased_from_its_restore(
     arguments = {"fields": [] if has_classes else FIELDS, "reason": "asked"}
     with pytest.raises(pyesdb.NotFound, match="would be recorded"):
         store.erase_person("c3", **arguments, dry_run=True)
-    with pytest.raises(pyesdb.NotFound, match="restores will repeat it"):
-        store.erase_person("c3", **arguments)
+    for _ in range(2):  # the record does not prove that the id is right
+        with pytest.raises(pyesdb.NotFound, match="restores will repeat it"):
+            store.erase_person("c3", streams=["customer-c3"], **arguments)
     restored = texts(db.restore_backup(tmp_path / "with", replace=True))
     assert ("cy@" in restored, restored.count(MARKER)) == (False, 2)
 
@@ -584,6 +585,16 @@ def test_an_excused_address_hides_no_later_one(db: Any, shared: str) -> None:
     store.append("a", NewEvent("Noted", {"about": "c1", "to": MAIL}))
     with pytest.raises(pyesdb.RequestError, match="position 8"):
         store.erase_person(**ADA, fields=FIELDS)
+
+
+@pytest.mark.parametrize("stream", ["prices", "customer-c2", "order-c1"])
+def test_the_address_of_a_clerk_in_the_metadata_is_no_reason_to_refuse(
+    db: Any, stream: str
+) -> None:
+    store, metadata = db.create_store("shop"), {"by": "clerk@example.org"}
+    store.append("customer-c1", NewEvent("Registered", {"email": MAIL}, metadata=metadata))
+    store.append(stream, NewEvent("Noted", metadata=metadata))
+    assert store.erase_person(**ADA).removed == 1
 
 
 # -- interruptions

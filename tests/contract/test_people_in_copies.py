@@ -3,6 +3,7 @@
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ pytestmark = [
     pytest.mark.restarted,
     pytest.mark.not_on("replicated", reason="only real nodes erase their logs"),
 ]
+patches_the_node = pytest.mark.not_on("siblings", "processes", reason="no patch reaches the server")
 FIELDS = [{"type": "Issued", "person": "id", "personal": {"email": ""}}]
 ADA: dict[str, Any] = {"person": 7, "streams": ["customer-7"], "fields": FIELDS, "reason": "asked"}
 KINDS = ["live", "frozen", "restored", "selection", "copy of a copy"]
@@ -101,9 +103,40 @@ def test_a_copy_may_have_the_events_that_a_set_back_has_undone(
     db.recover_store("shop", as_="undone")
     with pytest.raises(pyesdb.ConflictError, match="undone"):
         shop.erase_person(**ADA)
-    with pytest.raises(pyesdb.NotFound, match="restores will repeat it"):
+    with pytest.raises(pyesdb.NotFound, match=r"would be recorded.*these copies: undone"):
+        shop.erase_person(**ADA, with_copies=True, dry_run=True)
+    with pytest.raises(pyesdb.NotFound, match=r"restores will repeat it.*these copies: undone"):
         shop.erase_person(**ADA, with_copies=True)
     assert count(db, "undone") == 0
+
+
+@patches_the_node
+@pytest.mark.parametrize("kind", ["live", "frozen", "selection", "copy of a copy"])
+def test_a_repetition_finishes_the_erasure_in_a_copy(
+    db: Any, shop: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    register(shop)
+    create_copy(db, kind, data_dir.parent)
+    with monkeypatch.context() as patch:
+        rewrite = "pyesdb.engine.sqlite.compacting.Compactor.rewrite"
+        patch.setattr(rewrite, Mock(side_effect=pyesdb.DiskFull()))
+        with pytest.raises(pyesdb.DiskFull, match="In the copy 'copy'"):
+            shop.erase_person(**ADA, with_copies=True)
+    result = shop.erase_person(**ADA, with_copies=True)
+    assert not found(data_dir)
+    assert (result.erased_in, result.copies) == (("copy",), ())
+
+
+def test_a_tenant_that_was_seeded_after_an_erasure_keeps_its_own_customer(
+    db: Any, shop: Any
+) -> None:
+    register(shop)
+    shop.erase_person(**ADA)
+    register(db.copy_store("shop", "copy", frozen=False), "bob")
+    result = shop.erase_person(**ADA, with_copies=True)
+    assert (result.erased_in, count(db, "copy", "bob")) == ((), 2)
+    (note,) = result.copies  # these events may also be the rest of an interrupted erasure
+    assert "Store copy" in note
 
 
 @pytest.mark.parametrize("refusing", ["shop", "copy-1", "copy-2"])

@@ -2,7 +2,8 @@
 
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, cast
+from functools import partial
+from typing import Any, Literal, cast
 from uuid import UUID
 
 from msgspec import UNSET, to_builtins
@@ -95,11 +96,12 @@ async def erase_person(
     """
     if with_copies is not None:
         check_bool(with_copies, "with_copies")
-    copies = await _list_copies(database, store_id, with_copies=with_copies)
-    sharing = await _find_sharing_copies(database, job, copies, run, ask)
+    sharing, clean = await _examine_copies(
+        database, store_id, job, run, ask, with_copies=with_copies
+    )
     if sharing:
         _check_choice(store_id, sharing, with_copies=with_copies)
-    examined = tuple(copy.store_id for copy in copies) or UNSET
+    examined = (*sharing, *clean) or UNSET
     request = a.ExplainOtherCopies(store_id, is_purge=False, examined=examined)
     others = await result_of(database.administer(request))
     with suppress(NotFound):  # the job decides whether it records the erasure
@@ -110,7 +112,13 @@ async def erase_person(
     if sharing and not job.dry_run:
         await _erase_in_copies(database, replace(job, dry_run=True), sharing)
     notes = await _erase_in_copies(database, job, sharing)
-    result: PersonErased = await result_of(run(job, on_progress))
+    try:
+        result: PersonErased = await result_of(run(job, on_progress))
+    except NotFound as error:
+        if not sharing:
+            raise
+        text = f" The erasure includes these copies: {abridge(set(sharing), 20)}."
+        raise NotFound(to_message(error) + text, **vars(error)) from error
     if not job.dry_run:
         warn(others)
     notes = tuple(dict.fromkeys([*result.copies, *notes, *others]))
@@ -139,33 +147,48 @@ async def _list_copies(
     return []
 
 
-async def _find_sharing_copies(
-    database: Backend, job: ErasePerson, copies: list[a.LiveCopy], run: Call, ask: Call
-) -> list[str]:
-    """Return the ids of the copies that got an event of the person from the store.
+async def _examine_copy(
+    job: ErasePerson, copy: a.LiveCopy, run: Call, ask: Call, *, with_copies: bool | None
+) -> Literal["erase", "clean", "unclear"]:
+    """Decide whether a copy got an event of the person from the store.
 
     Later events do not count, because a seeded tenant may have its own customer with this id.
     """
-    sharing: list[str] = []
-    for copy in dict.fromkeys(copies):
+    job = replace(job, missing_ok=True)
+    found: a.PersonFound = await result_of(run(a.FindPerson(job, copy.position), None))
+    for event in await _read_events(ask, found.positions[:1]):
+        if copy.created is None or to_us(event.created) <= copy.created:
+            return "erase"
+    if not (copy.store_id and found.is_recorded):
+        return "clean"
+    if not with_copies:
+        return "unclear"
+    # An interrupted erasure has left old bytes. Its repetition must change no later event.
+    found = await result_of(run(a.FindPerson(job), None))
+    return "unclear" if found.positions else "erase"
+
+
+async def _examine_copies(
+    database: Backend,
+    store_id: str,
+    job: ErasePerson,
+    run: Call,
+    ask: Call,
+    *,
+    with_copies: bool | None,
+) -> tuple[list[str], list[str]]:
+    """Return the ids of the copies that need the erasure, and of the clean copies."""
+    ids: dict[str, list[str]] = {"erase": [], "clean": [], "unclear": []}
+    for copy in dict.fromkeys(await _list_copies(database, store_id, with_copies=with_copies)):
+        examine = partial(_examine_copy, job, copy, with_copies=with_copies)
         if copy.store_id:
             with _name_copy(copy.store_id):
                 store = await result_of(database.find(copy.store_id, None, None))
-                is_sharing = await _has_shared_event(job, copy, store.run, store.ask)
+                verdict = await examine(store.run, store.ask)
         else:  # the caller may not read the copy, so the store's own events must do
-            is_sharing = await _has_shared_event(job, copy, run, ask)
-        if is_sharing:
-            sharing.append(copy.store_id)
-    return sharing
-
-
-async def _has_shared_event(job: ErasePerson, copy: a.LiveCopy, run: Call, ask: Call) -> bool:
-    search = a.FindPerson(replace(job, missing_ok=True), copy.position)
-    positions: list[int] = await result_of(run(search, None))
-    if copy.created is None:
-        return bool(positions)
-    first = await _read_events(ask, positions[:1])
-    return any(to_us(event.created) <= copy.created for event in first)
+            verdict = await examine(run, ask)
+        ids[verdict].append(copy.store_id)
+    return ids["erase"], ids["clean"]
 
 
 def _check_choice(store_id: str, sharing: list[str], *, with_copies: bool | None) -> None:
@@ -199,7 +222,7 @@ def _name_copy(store_id: str) -> Generator[None]:
 
 async def read_person(store_id: str, job: ErasePerson, run: Call, ask: Call) -> list[RecordedEvent]:
     """Return the events that the job would change, without other people's declared fields."""
-    positions: list[int] = await result_of(run(a.FindPerson(job), None))
+    positions: list[int] = (await result_of(run(a.FindPerson(job), None))).positions
     if not positions:
         raise NotFound(
             f"Store {store_id!r} has no event with data of this person. Check the store, the id "

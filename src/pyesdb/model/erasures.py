@@ -15,6 +15,8 @@ RECORDABLE = "is_recordable"
 """A field of a dry run's `NotFound`: the erasure should still run, for the sake of backups."""
 ANY_TYPE = b""
 """Instead of a type's digest: the entry concerns every type."""
+NOT_FOUND = b""
+"""Among a record's streams: the person was not found. Earlier releases would refuse a new field."""
 
 
 class PersonRule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -59,10 +61,12 @@ def digest_type(type_: str) -> bytes:
 
 
 def describe_person(
-    person: str | int, streams: Iterable[str], rules: Iterable[PersonRule]
+    person: str | int, streams: Iterable[str], rules: Iterable[PersonRule], *, is_found: bool = True
 ) -> PersonRecord:
     """Build a person's record."""
     stream_digests = sorted(set(map(digest_name, streams)))
+    if not is_found:
+        stream_digests.append(NOT_FOUND)
     return PersonRecord(digest_name(person), tuple(stream_digests), tuple(rules))
 
 
