@@ -168,3 +168,34 @@ def test_a_retry_is_a_duplicate_after_its_selected_event_was_deleted(own_store: 
     own_store.delete_stream("s")
     assert own_store.scavenge().events == 1
     assert enrol(own_store, select.tags("physics"), command_id, None)
+
+
+@pytest.mark.parametrize("fate", ["missing", "created later", "scavenged", "erased"])
+def test_a_retry_is_a_duplicate_if_the_name_of_its_target_is_not_stored(
+    own_store: Any, fate: str
+) -> None:
+    events: list[Any] = [Append("invoice-1", NewEvent("Billed"))]
+    if fate in ("scavenged", "erased"):
+        own_store.append("customer-7", NewEvent("Registered"))
+        events.append(NewEvent("Ordered"))
+    command_ids = uuid4(), pyesdb.to_command_id("bill")
+    for command_id in command_ids:
+        assert not enrol(own_store, "customer-7", command_id, events)
+    if fate == "scavenged":
+        own_store.delete_stream("customer-7")
+        own_store.scavenge()
+    if fate == "erased":
+        own_store.erase_person("7", streams=["customer-7"], reason="request")
+    if fate == "created later":
+        own_store.append("customer-7", NewEvent("Registered"))
+    for command_id in command_ids:
+        assert enrol(own_store, "customer-7", command_id, events)
+    assert own_store.version("invoice-1") == 1
+
+
+def test_an_older_stream_is_not_mistaken_for_a_missing_target(own_store: Any) -> None:
+    own_store.append("order-2", NewEvent("Ordered"))
+    command_id = uuid4()
+    enrol(own_store, "order-1", command_id, Append("invoice-1", NewEvent("Billed")))
+    with pytest.raises(pyesdb.CommandMismatch):
+        enrol(own_store, "order-2", command_id, Append("invoice-2", NewEvent("Billed")))
