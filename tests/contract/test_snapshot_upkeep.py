@@ -127,6 +127,56 @@ def test_a_state_may_gain_a_field_but_not_lose_one(db: Any, own_store: Any) -> N
     assert deposit(store, with_fields("balance", "limit", "fees")).balance == 20
 
 
+def add_up(state: Any, event: Any) -> Any:
+    return type(state)(*[value + event.amount for value in vars(state).values()])
+
+
+def with_class(name: str, field_name: str, **options: Any) -> Decider[Any]:
+    initial = make_dataclass(name, [(field_name, int, field(default=0))], module=__name__)
+    return Decider(**{"initial": initial, "evolve": add_up, "version": 1, **options})
+
+
+@pytest.mark.parametrize("version", [None, 1])
+@pytest.mark.parametrize(
+    ("name", "field_name", "problem"),
+    [("Open", "sum", "would drop 'total'"), ("Active", "total", "does not decode")],
+    ids=["field", "class"],
+)
+def test_after_a_rename_the_error_asks_for_a_converted_snapshot(
+    db: Any, own_store: Any, name: str, field_name: str, problem: str, version: int | None
+) -> None:
+    store = release(db, own_store)
+    deposit(store, with_class("Open", "total", version=version))
+    hide_all(own_store)
+    [old] = own_store.list_snapshots(stream="a")
+    renamed = with_class(name, field_name, version=version)
+    with pytest.raises(IncompleteState, match=problem) as caught:
+        store.state(renamed, "a")
+    assert "still right" not in str(caught.value)
+    [source] = re.findall(r"convert its data, and store that under '(.*?)'", str(caught.value))
+    data = {"kind": name, "state": {field_name: old.json()["state"]["total"]}}
+    own_store.record_snapshot(source, "a", old.version, data, old.metadata)
+    assert vars(deposit(store, renamed)) == {field_name: 20}
+
+
+@pytest.mark.parametrize("change", ["initial state", "evolve and field"])
+def test_no_copy_is_advised_that_would_give_a_wrong_state(
+    db: Any, own_store: Any, change: str
+) -> None:
+    store = release(db, own_store)
+    first = with_class("Open", "total")
+    deposit(store, first)
+    hide_all(own_store)
+    if change == "initial state":
+        changed = with_class("Open", "total", initial=lambda: first.initial(1000))
+    else:
+        changed = with_class("Open", "balance", evolve=add)
+    with pytest.raises(IncompleteState) as caught:
+        store.state(changed, "a")
+    assert "copy the snapshot" not in str(caught.value)
+    assert deposit(store, first).total == 20
+
+
 @dataclass
 class Account:
     balance: int = 0

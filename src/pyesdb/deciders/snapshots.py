@@ -166,12 +166,16 @@ class SnapshotCodec[S]:
         if not self._has_own_name or snapshot.metadata.get("own_name") is False:
             return False  # another decider may have stored it
         try:
-            lost = find_ignored_fields(snapshot.data, lambda data: _to_data(self.decode(data)))
-            return not lost and self._has_same_initial_state(snapshot)
-        except RequestError, msgspec.DecodeError:
+            return not self.find_dropped_fields(snapshot) and self.has_same_initial_state(snapshot)
+        except RequestError:
             return False
 
-    def _has_same_initial_state(self, snapshot: Snapshot) -> bool:
+    def find_dropped_fields(self, snapshot: Snapshot) -> set[str]:
+        """Return the stored fields that the state lacks. Raises RequestError as `decode` does."""
+        self.decode(snapshot.data)  # the data may not even be JSON
+        return find_ignored_fields(snapshot.data, lambda data: _to_data(self.decode(data)))
+
+    def has_same_initial_state(self, snapshot: Snapshot) -> bool:
         """Compare decoded states, so that a new field has its default. An unknown state passes."""
         stored = snapshot.metadata.get("initial")
         if not (stored and self._initial_data):

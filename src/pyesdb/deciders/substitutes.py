@@ -1,5 +1,7 @@
 """Chooses among the snapshots that other code of an application has stored for a stream."""
 
+from contextlib import suppress
+
 from pyesdb.deciders.snapshots import SnapshotCodec, get_first_version
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import Snapshot
@@ -14,9 +16,9 @@ _GO_BACK = (
 )
 _COPY = "If its state is still right, copy the snapshot to the source {!r} with record_snapshot."
 _RENAMED = "The source {!r} has their snapshot. If evolve was renamed or moved, undo that."
-_KEEP_READABLE = (
-    "Their snapshot was stored without a version, and does not decode as this decider's state. "
-    "Make the state's class accept the snapshot's fields."
+_CONVERT = (
+    "The source {!r} has their snapshot, but {}. To use it, go back to that declaration. Or "
+    "convert its data, and store that under {!r} with record_snapshot."
 )
 
 
@@ -43,16 +45,34 @@ class Substitutes[S]:
     def advise(self) -> str:
         """Say how a decider that can use none of the snapshots could use one. "" if none exists."""
         codec = self._codec
-        if codec.version in (None, 1) and any(map(codec.is_unversioned, self._snapshots)):
-            return _ADOPT if codec.version is None else _KEEP_READABLE
-        if any(map(codec.has_same_version, self._snapshots)):
-            return f"{_GO_BACK} {_COPY.format(codec.source)}"
+        for snapshot in self._snapshots:
+            is_unversioned = codec.version in (None, 1) and codec.is_unversioned(snapshot)
+            if not (is_unversioned or codec.has_same_version(snapshot)):
+                continue
+            if problem := self._describe_misfit(snapshot):
+                return _CONVERT.format(snapshot.source, problem, codec.source)
+            return _ADOPT if is_unversioned else _GO_BACK + self._advise_copy(snapshot)
         if self._snapshots:
             return _GO_BACK
         for snapshot in self._covering:
             if "made_by" in snapshot.metadata and self._can_decode(snapshot):
-                return f"{_RENAMED.format(snapshot.source)} {_COPY.format(codec.source)}"
+                return _RENAMED.format(snapshot.source) + self._advise_copy(snapshot)
         return ""
+
+    def _describe_misfit(self, snapshot: Snapshot) -> str:
+        """Say why the state's class cannot hold a snapshot's data. "" if it can."""
+        try:
+            names = sorted(self._codec.find_dropped_fields(snapshot))
+        except RequestError:  # its text may have values of the state
+            return "it does not decode as this decider's state"
+        return f"the state's class would drop {', '.join(map(repr, names))}" if names else ""
+
+    def _advise_copy(self, snapshot: Snapshot) -> str:
+        """Return "" if a copy would lose a field, or has begun with another initial state."""
+        with suppress(RequestError):  # the class of the initial state was renamed
+            if self._describe_misfit(snapshot) or not self._codec.has_same_initial_state(snapshot):
+                return ""
+        return f" {_COPY.format(self._codec.source)}"
 
     def _can_decode(self, snapshot: Snapshot) -> bool:
         try:
