@@ -986,7 +986,8 @@ def test_a_snapshot_is_not_used_if_the_events_after_it_are_hidden(
     assert own_store.handle(window, "s", lambda seats: None).state == kept.state
     for n in (16, 17):
         handled = own_store.handle(window, "s", lambda seats, n=n: sold(n), snapshot_every=1)
-    assert handled.state == Seats(list(range(left, 18)))
+    has_slid = hide is hidden_by_count
+    assert handled.state == Seats(list(range(left + has_slid, 18)))
 
 
 def test_truncating_events_that_a_snapshot_covers_keeps_the_state(own_store: Any) -> None:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb import AsyncStore, Decider, IncompleteState, RequestError, Store
+from pyesdb import AsyncStore, Decider, IncompleteState, RequestError, Store, StreamNotRecoverable
 from pyesdb.api.state_loading import StateLoader
 from tests.support.contract.tools import new_events, one
 
@@ -104,7 +104,7 @@ def test_a_covering_snapshot_is_used_without_snapshot_every(
     for _ in range(3):
         add(own_store, snapshot_every=1)
     hide_the_first_event(own_store, "truncation")
-    assert [add(own_store), add(own_store, WINDOW)] == [4, 5]
+    assert [add(own_store), add(own_store, WINDOW)] == [4, 4]
 
 
 def test_a_window_is_loaded_once(own_store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -150,23 +150,51 @@ def test_a_distant_limit_adds_no_call_to_a_command(
     assert calls == []
 
 
-def test_a_max_count_gives_a_window_no_earlier_snapshot(db: Any) -> None:
+@pytest.mark.parametrize("interval", [None, 1, 2, 50])
+def test_a_window_does_not_depend_on_snapshots(db: Any, interval: int | None) -> None:
     store = db.create_store("a", max_count=3)
-    assert [add(store, WINDOW, snapshot_every=50) for _ in range(6)] == [1, 2, 3, 4, 4, 4]
+    assert [add(store, WINDOW, snapshot_every=interval) for _ in range(7)] == [1, 2, 3, 4, 4, 4, 4]
+    assert store.state(WINDOW, STREAM).state == 3
+    assert all(snapshot.version <= 3 for snapshot in store.list_snapshots(stream=STREAM))
 
 
-@pytest.mark.parametrize("cause", ["max_count", "truncation"])
+def test_a_window_keeps_the_only_record_of_truncated_events(db: Any) -> None:
+    store = db.create_store("a", snapshots_keep=1)
+    store.handle(COUNTER, STREAM, lambda _: new_events(9), snapshot_every=1)
+    store.truncate_stream(STREAM, before_version=4)
+    assert [add(store, WINDOW, snapshot_every=1) for _ in range(2)] == [6, 7]
+    assert store.state(COUNTER, STREAM).state == 11
+
+
+@pytest.mark.parametrize("earlier", ["truncation", "max_count"])
+def test_the_errors_say_that_a_recovery_ends_at_the_last_truncation(
+    own_store: Any, earlier: str
+) -> None:
+    own_store.append(STREAM, new_events(4))
+    hide_the_first_event(own_store, earlier)
+    own_store.set_stream_metadata(STREAM, max_count=None)
+    own_store.truncate_stream(STREAM, before_version=2)
+    assert own_store.recover_stream(STREAM).events == 1
+    with pytest.raises(IncompleteState, match="undoes only the last"):
+        own_store.state(COUNTER, STREAM)
+    with pytest.raises(StreamNotRecoverable, match="hidden before the last one"):
+        own_store.recover_stream(STREAM)
+
+
 @pytest.mark.parametrize("interval", [1, 3], ids=["long load", "short load"])
 def test_a_snapshot_does_not_hide_that_its_state_is_incomplete(
-    own_store: Any, cause: str, interval: int
+    own_store: Any, interval: int
 ) -> None:
     own_store.append(STREAM, new_events(5))
-    hide_the_first_event(own_store, cause)
+    hide_the_first_event(own_store, "truncation")
     for total in range(5, 9):  # later snapshots build on the first one
         assert add(own_store, WINDOW, snapshot_every=interval) == total
         with pytest.raises(IncompleteState) as caught:
             add(own_store, snapshot_every=interval)
         assert caught.value.first_version == 1
+    assert list(own_store.list_snapshots(stream=STREAM))
+    hide_the_first_event(own_store, "truncation")
+    assert own_store.state(WINDOW, STREAM).state == 7
 
 
 @pytest.mark.parametrize("before_version", [2, 4])

@@ -112,7 +112,12 @@ class History:
             return events
 
         interval = self.random.choice([1, 2, 4])
-        handled = self.store.handle(self.decider(), self.stream, decide, snapshot_every=interval)
+        try:
+            strict = self.decider(complete=True)
+            handled = self.store.handle(strict, self.stream, decide, snapshot_every=interval)
+        except IncompleteState:
+            window = self.decider()
+            handled = self.store.handle(window, self.stream, decide, snapshot_every=interval)
         self.record(events, handled.result)
         self.seen["conflict"] += handled.retries
 
@@ -125,11 +130,20 @@ class History:
         assert self.deleted_before <= first <= self.visible_from
         return first
 
+    def is_covered(self) -> bool:
+        """Whether the decider's newest snapshot has all hidden events."""
+        snapshots = self.rival.list_snapshots(stream=self.stream)
+        own = [s for s in snapshots if f"@{self.decider_version}/" in s.source]
+        if not own or "first_version" in own[-1].metadata:
+            return False
+        return own[-1].version + 1 >= self.visible_from
+
     def step(self) -> None:
         self.random.choices([self.handle, self.disturb, self.change_decider], [12, 4, 1])[0]()
-        first = self.check(self.store.state(self.decider(), self.stream).state)
+        assert self.check(self.store.state(self.decider(), self.stream).state) == self.visible_from
         strict = self.decider(complete=True)
-        if first > self.deleted_before:
+        first = self.deleted_before
+        if self.visible_from > first and not self.is_covered():
             with pytest.raises(IncompleteState):
                 self.store.state(strict, self.stream)
             self.seen["refused"] += 1

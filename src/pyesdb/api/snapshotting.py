@@ -48,7 +48,8 @@ class SnapshotWriter[S]:
 
         This precedes `decide`, and it ignores the call's deadline.
         """
-        if fold.loaded_count <= 2 * self._interval or not isinstance(version, int):
+        is_long = fold.loaded_count > 2 * self._interval
+        if not (is_long and fold.may_store_snapshot and isinstance(version, int)):
             return
         try:
             backend = await result_of(self._store._store())
@@ -91,7 +92,7 @@ class SnapshotWriter[S]:
     ) -> None:
         """Store a snapshot if one is due. `fold` includes the appended events."""
         part = get_stream_result(result, self._stream)
-        if part is None or part.version is None:
+        if part is None or part.version is None or not fold.may_store_snapshot:
             return
         last_snapshot = fold.base if fold.source == self._codec.source else -1
         is_due = self._is_due(fold, part.version - last_snapshot)
