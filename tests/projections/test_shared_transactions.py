@@ -17,6 +17,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import HandlerFailed, Projection, ProjectionGap, ProjectionSuperseded
 from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.projections.transactions import origin
 from pyesdb.worker.projections import runner
 from tests.support.projections.kits import KINDS, LONGEST_S, Kit
 from tests.support.projections.turns import POSTGRES, SHARED, Workers, on
@@ -516,7 +517,7 @@ def test_an_outdated_handle_does_not_mark_a_checkpoint_as_lost(workers: Workers)
     worker.start("a")
     outdated = worker.append("a", 1)
     workers.new().finish(worker.append("a", 1))
-    with patch.object(type(outdated.open_store()), "stats", lambda _: refuse()):
+    with patch.object(origin, "read_statistics", lambda _: refuse()):
         assert isinstance(worker.run(outdated)[0].error, pyesdb.HistoryChanged)
     worker.finish(worker.append("a", 1))
 

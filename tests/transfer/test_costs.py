@@ -35,7 +35,7 @@ def test_an_export_asks_nothing_about_single_streams(
     ask = pyesdb.Store._ask
     monkeypatch.setattr(pyesdb.Store, "_ask", lambda *args: queries.append(args) or ask(*args))
     assert export_events(a, io.BytesIO()).events == 98
-    assert len(queries) == 1  # the list of streams
+    assert len(queries) == 2  # the lists of streams and of subscriptions
 
 
 def test_a_stream_that_is_hidden_during_a_copy_gets_no_hole(two: Two) -> None:

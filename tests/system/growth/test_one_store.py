@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import Append, NewEvent, select
+from pyesdb.api import requests
 from pyesdb.engine.machine import transaction
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.store.reading.browsing import bounds, previews
@@ -24,7 +25,8 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.erasures import describe_person
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.ticks import ScheduledTick, replace_tick, to_series
+from pyesdb.model.selectors import Clause, Selector
+from pyesdb.model.ticks import ScheduledTick, append_tick, replace_tick, to_series
 from pyesdb.model.versions import ANY
 from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.growth import Row, at_two_sizes
@@ -33,6 +35,7 @@ from tests.support.scale.tools import let_rest, node_of
 
 CONSUMER = bytes(16)
 YEAR_US = 365 * 86_400_000_000
+TICK = ScheduledTick(to_datetime(YEAR_US), to_series("billing"))
 PLACED = select.event_type("Placed")
 
 
@@ -77,8 +80,8 @@ class Shop:
         self.store.append(self.new_name(), NewEvent("Placed", {"buyer": "Ann"}, tags=[self.name]))
         self.position = self.ask(q.Head())
 
-    def claim(self, *positions: int) -> None:
-        row = self.ask(q.SubscriptionToConsume("due"))
+    def claim(self, *positions: int, subscription: str = "due") -> None:
+        row = self.ask(q.SubscriptionToConsume(subscription))
         self.holder = row.number, row.kept.epoch, CONSUMER
         self.submit(c.Claim, *self.holder, row.cursor, positions[-1], positions, 100)
 
@@ -102,9 +105,16 @@ class Shop:
         self.claim(self.position)
 
     def replace_tick(self) -> None:
-        """The subscription does not select ticks, so an order stands for the pending one."""
-        tick = ScheduledTick(to_datetime(YEAR_US), to_series("due"))
-        self.store._store().submit(replace_tick("$schedule:due", ANY, self.position, tick))
+        self.store._store().submit(replace_tick(f"$schedule:{self.name}", 0, self.position, TICK))
+
+    def defer_tick(self) -> None:
+        stream = f"$schedule:{self.new_name()}"
+        selector = Selector((Clause(streams=(stream,)),))
+        self.store._store().submit(requests.create_subscription(self.name, selector, 0, {}, UNSET))
+        self.store._store().submit(append_tick(stream, ANY, TICK))
+        self.position = self.ask(q.Head())
+        self.claim(self.position, subscription=self.name)
+        self.nack("defer", self.position)
 
     def defer_order(self) -> None:
         self.claim_order()
@@ -345,7 +355,7 @@ COMMANDS = [
         select.event_type("Rare", "Rarer").clauses,
         prepare=Shop.subscribe,
     ),
-    call(c.ReplaceTick, Shop.replace_tick, prepare=Shop.defer_order),
+    call(c.ReplaceTick, Shop.replace_tick, prepare=Shop.defer_tick),
     command(c.RetireSubscription, "other", prepare=Shop.subscribe),
     call(
         c.QueueSkipped,
