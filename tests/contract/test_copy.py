@@ -195,6 +195,66 @@ def test_a_stream_whose_snapshot_replaces_events_is_refused_and_can_be_transferr
     assert target.state(COUNTER, "a").state == 7
 
 
+@pytest.mark.parametrize(
+    "chosen",
+    [select.event_type("Paid"), select.tags("eu"), select.pattern(type="P*")],
+    ids=["type", "tag", "pattern"],
+)
+def test_a_selector_that_matches_all_events_of_a_truncated_stream_is_refused(
+    db: Any, source: Any, chosen: pyesdb.Selector
+) -> None:
+    paid = [NewEvent("Paid", tags=["eu"]) for _ in range(7)]
+    source.handle(COUNTER, "account", lambda _: paid, snapshot_every=1)
+    source.truncate_stream("account", before_version=5)
+    with pytest.raises(RequestError, match="Stream 'account' hides its events before version 5"):
+        db.copy_store("source", "split", select=chosen)
+    target = db.create_store("split")
+    copy_events(source, target, select=chosen, keep_versions=True)
+    with pytest.raises(pyesdb.IncompleteState):
+        target.state(COUNTER, "account")
+    source.append("account", one())  # now the selection has only a part of the stream
+    assert len(db.copy_store("source", "part", select=chosen).read("account").to_list()) == 2
+
+
+def test_a_copy_of_selected_events_keeps_their_effect_ids(db: Any, source: Any) -> None:
+    def send(store: Any) -> list[Any]:
+        ids = [pyesdb.to_command_id(f"webhook:{number}") for number in range(4)]
+        parts = [Append("other", one()), Append("new", [one(), one("Paid")])]
+        return [
+            store.append("x", one("Paid"), command_id=ids[0]),
+            store.append(
+                "y", one("Paid"), expected=pyesdb.StreamState.NO_STREAM, command_id=ids[1]
+            ),
+            store.append_many(parts, command_id=ids[2]),
+            store.append("omitted", one(), command_id=ids[3]),
+        ]
+
+    def pay(store: Any) -> int:
+        command_id = pyesdb.to_command_id("payment")
+        return store.handle(COUNTER, "x", lambda _: one("Paid"), command_id=command_id).state
+
+    send(source)
+    pay(source)
+    split = db.copy_store("source", "split", select=select.event_type("Paid"))
+    assert split.verify().ok
+    results = send(split)
+    assert [result.duplicate for result in results] == [True, True, True, False]
+    assert [result.position for result in results] == [1, 2, 3, 5]
+    assert pay(split) == 2
+
+
+def test_a_store_that_moves_in_from_another_database_keeps_its_effect_ids(
+    db: Any, tmp_path: Path
+) -> None:
+    command_id = pyesdb.to_command_id("payment")
+    with pyesdb.open(tmp_path / "former", durability="os") as former:
+        former.create_store("acme").handle(COUNTER, "x", lambda _: one(), command_id=command_id)
+        former.backup_store("acme", tmp_path / "acme.backup")
+    for store_id in "acme", "renamed":
+        moved = db.restore_backup(tmp_path / "acme.backup", as_=store_id)
+        assert moved.handle(COUNTER, "x", lambda _: one(), command_id=command_id).state == 1
+
+
 def test_a_copy_does_not_make_an_incomplete_state_look_complete(db: Any, source: Any) -> None:
     source.set_stream_metadata("a", max_count=2)
     with pytest.raises(RequestError, match="Stream 'a' hides its events before version 4"):

@@ -7,16 +7,20 @@ Invariants:
 - An event that its stream hides (deleted, truncated, expired) is not in the copy.
 - A stream that is selected by name has the state and the tombstone that it has in the source.
 - The order of events does not change.
+- An effect id is in the copy if one of its events is.
 """
 
-from collections.abc import Iterable
+from array import array
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
 
 from msgspec.structs import astuple, replace
 
 from pyesdb.engine.machine import Tx
-from pyesdb.engine.machine.state import ACTIVE, TOMBSTONED
+from pyesdb.engine.machine.effects import keep_effect
+from pyesdb.engine.machine.state import ACTIVE, EFFECTS_SINCE, TOMBSTONED
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import OnProgress
 from pyesdb.engine.sqlite.cipher import Keys
@@ -27,7 +31,7 @@ from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.read import AllRead, OneConnection
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.calls import queries as q
-from pyesdb.model.calls.outcomes import Refused, error_of
+from pyesdb.model.calls.outcomes import Appended, Refused, decode_outcome, encode_outcome, error_of
 from pyesdb.model.commands import (
     Command,
     DeleteStream,
@@ -42,7 +46,8 @@ from pyesdb.model.errors import Internal, RequestError
 from pyesdb.model.events import Record, RecordedEvent
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import EXPIRES_US
-from pyesdb.model.selectors import Selector
+from pyesdb.model.raw_ids import is_lasting_id
+from pyesdb.model.selectors import Selector, select
 from pyesdb.model.versions import ANY
 
 _APPEND_EVENTS = 1000
@@ -64,9 +69,9 @@ def copy_selected(
 
     Retention and custom metadata of the events' streams are copied. Snapshots, subscriptions and
     tracked positions are not, because they refer to the source's versions and positions.
-    Raises RequestError if a stream that is selected by name would get another state.
+    Raises RequestError if a stream that is selected as a whole would get another state.
     """
-    tombstones = _check_streams(source.reader, selector)
+    tombstones = _check_streams(source, selector)
     with closing(_CopyBuilder(target, keys)) as builder:
         read = AllRead(source, q.ReadAll(select=selector, until=until, system=True))
         first_versions: dict[str, int] = {}
@@ -85,15 +90,17 @@ def copy_selected(
         for name, created in tombstones.items():
             builder.add_tombstone(name, created)
         builder.commit()
-    _forget_commands(target, keys)
+    _replace_commands(source.reader, builder.positions, target, keys)
 
 
-def _check_streams(reader: Reader, selector: Selector) -> dict[str, int]:
-    """Check the streams that are selected by name. Return the tombstoned ones with `created`."""
+def _check_streams(source: OneConnection, selector: Selector) -> dict[str, int]:
+    """Check the streams that are selected as a whole. Return the tombstoned ones with `created`."""
+    reader = source.reader
     tombstones: dict[str, int] = {}
     for name, state, first, created in reader.all("streams_with_hidden_past"):
-        if not any(clause.matches_stream(name) for clause in selector.clauses):
-            continue  # a selection by type or tag does not claim to move a state
+        is_named = any(clause.matches_stream(name) for clause in selector.clauses)
+        if not (is_named or (state == ACTIVE and _moves_state(source, selector, name, first))):
+            continue
         if state == TOMBSTONED:
             tombstones[name] = created
         elif state == ACTIVE and first > find_beginning(reader, name, first):
@@ -106,12 +113,44 @@ def _check_streams(reader: Reader, selector: Selector) -> dict[str, int]:
     return tombstones
 
 
-def _forget_commands(path: Path, keys: Keys | None) -> None:
-    """Delete the records of the commands that built the copy. No caller knows their ids."""
+def _moves_state(source: OneConnection, selector: Selector, name: str, first: int) -> bool:
+    """Whether a snapshot covers a stream's hidden events, and all its events are selected."""
+    if not source.reader.all("snapshots_since", name, first - 1):
+        return False
+    stream = select.stream(name)
+    return 0 < _count(source, selector & stream) == _count(source, stream)
+
+
+def _count(source: OneConnection, selector: Selector) -> int:
+    read = AllRead(source, q.ReadAll(select=selector))
+    return len(read.open()) + sum(map(len, iter(read.next_page, [])))
+
+
+def _replace_commands(
+    source: Reader, positions: Sequence[int], path: Path, keys: Keys | None
+) -> None:
+    """Replace the records of the commands that built the copy by the effects of its events."""
     with files.edit_staging(path, keys) as connection:
         tx = Tx(connection)
         tx.index_recent()
         tx.run("forget_commands")
+        if tx.meta["machine"] < EFFECTS_SINCE:
+            return
+        for id_, encoded in source.all("outcomes_and_effects"):
+            outcome = decode_outcome(encoded)
+            if is_lasting_id(id_) and isinstance(outcome, Appended):
+                parts = [_renumber(tx, positions, n, last) for _, n, _, last in outcome.results]
+                keep_effect(tx, id_, encode_outcome(Appended(tuple(parts), outcome.many)))
+
+
+def _renumber(tx: Tx, positions: Sequence[int], count: int, last: int) -> tuple[int, int, int, int]:
+    """Return the result that a part of an append has in the copy."""
+    position = bisect_right(positions, last)
+    copied = position - bisect_right(positions, last - count)
+    if not copied:
+        return -1, 0, -1, -1
+    [(stream_id, version, _)] = tx.all("cut_event_at", position)
+    return stream_id, copied, version, position
 
 
 class _CopyBuilder:
@@ -129,6 +168,8 @@ class _CopyBuilder:
         self._pending_bytes = 0
         self._stream: str = ""
         self._last_versions: dict[str, int] = {}
+        self.positions = array("q")
+        """The source's position of each copied event."""
 
     def add(self, events: Iterable[RecordedEvent]) -> None:
         for event in events:
@@ -138,6 +179,7 @@ class _CopyBuilder:
                 self._end_append()
                 self._stream, self._time = event.stream, created
             self._records.append(_to_record(event))
+            self.positions.append(event.position)
             self._pending_bytes += len(event.data)
 
     def _end_append(self) -> None:
