@@ -118,7 +118,7 @@ def test_a_copy_with_a_transform_adds_missing_tags() -> None:
     taken = pyesdb.Decider(initial=bool, evolve=lambda *_: True)
     with pyesdb.open(":memory:", types=TYPES) as db:
         db.store().plain().append("s", NewEvent("Joined", {"email": "a"}))
-        with pytest.raises(pyesdb.IncompleteState, match="with a transform"):
+        with pytest.raises(pyesdb.IncompleteState, match="by type"):
             db.store().state(taken, pyesdb.select.tags("email:a"))
         copy_events(db.store(), db.create_store("repaired"), transform=add_tag)
         assert db.store("repaired").state(taken, pyesdb.select.tags("email:a")).state

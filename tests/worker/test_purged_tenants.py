@@ -18,6 +18,7 @@ from pyesdb.engine.node.catalog.catalog import Catalog
 from pyesdb.projections import HandlerFailed, Projection
 from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.checkpoints.fates import StoreAudit
+from pyesdb.transfer import copy_events
 from pyesdb.worker import SomeStoresFailed
 from pyesdb.worker.projections import lifecycles, model_checks
 from pyesdb.worker.projections.runner import ProjectionRunner
@@ -593,6 +594,21 @@ def test_a_new_tenant_gets_the_id_only_after_an_erasure(rig: Harness, way: str) 
     create()
     work(worker)
     assert list_customers(rig, "t-a") == ["bob"]
+
+
+def test_a_repaired_store_gets_the_id_once_its_rows_are_forgotten(local: Harness) -> None:
+    db = local.db
+    worker = start(local, "t-a")
+    db.freeze_store("t-a")
+    copy_events(db.store("t-a"), db.create_store("repaired"), transform=lambda event: event)
+    db.remove_store("t-a")
+    with pytest.raises(pyesdb.ConflictError, match="--forget"):
+        db.copy_store("repaired", "t-a")
+    worker.forget("customers", store_id="t-a")
+    db.copy_store("repaired", "t-a")
+    db.remove_store("repaired", purge=True, with_copies=False)
+    work(worker)
+    assert list_customers(local, "t-a") == ["ada"]
 
 
 def test_a_new_tenant_gets_the_id_once_each_projection_has_forgotten_it(rig: Harness) -> None:

@@ -139,8 +139,8 @@ def _missing_tag_error(event: RecordedEvent) -> IncompleteState:
     """The message omits the tag, which may have personal data."""
     return IncompleteState(
         f"Event {event.type!r} at position {event.position} lacks a selected tag that its class "
-        "now has, so the state would miss it. Nothing was stored. Select by type, or copy the "
-        "store with a transform that adds the tags.",
+        "now has, so the state would miss it. Nothing was stored. Select those events by type, "
+        "and compare their data in evolve.",
         stream="",
         first_version=0,
     )

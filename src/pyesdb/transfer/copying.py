@@ -3,9 +3,12 @@
 from collections.abc import Callable
 from typing import Literal
 
+from msgspec.structs import replace
+
 import pyesdb
 from pyesdb.transfer import engine
 from pyesdb.transfer.errors import SourceConflict
+from pyesdb.transfer.export_format import EVENTS
 from pyesdb.transfer.plan import Plan
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.sources import StoreEvents
@@ -28,6 +31,7 @@ def copy_events(
     limits: Literal["keep", "drop"] | None = None,
     custom_metadata: Literal["keep", "drop"] | None = None,
     subscriptions: Literal["leave"] | None = None,
+    decisions: Literal["leave"] | None = None,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
@@ -65,6 +69,8 @@ def copy_events(
             keep it. A first copy needs it if such a stream is renumbered, or with a `transform`.
         subscriptions: "leave" accepts that `target` lacks the subscriptions of `source`, so its
             consumers handle the events again. Only the first copy needs it.
+        decisions: "leave" accepts that `target` lacks the effect ids of `source`, and the hidden
+            events that its selectors see. Only a first copy with a `transform` needs it.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (position, head) of `source`.
 
@@ -80,6 +86,8 @@ def copy_events(
         raise pyesdb.RequestError(f"Store {source_info.store_id!r} cannot be copied into itself.")
     if transform is not None and not callable(transform):
         raise pyesdb.RequestError(f"transform must be a function, not {transform!r:.60}.")
+    if decisions not in (None, "leave"):
+        raise pyesdb.RequestError(f"decisions must be 'leave', not {decisions!r:.40}.")
     if select is not None:
         select = source.resolve(select)
     reader = StoreEvents(source, select, after, before, transform)
@@ -103,12 +111,36 @@ def copy_events(
 
     with open_spool() as spool:
         plan = Plan(transfer, spool, target.id)
+        warnings = ()
+        if transfer.is_start and decisions is None:
+            warnings = _check_decisions(source, reader, is_repair=transform is not None)
         if transform is not None and source_id is not None:
             _bind_source_id(target, source_id, reader.names[0])
         result = plan.run(report)
     if on_progress is not None:
         on_progress(*reader.progress())
-    return result
+    return replace(result, warnings=result.warnings + warnings)
+
+
+def _check_decisions(
+    source: pyesdb.Store, reader: StoreEvents, *, is_repair: bool
+) -> tuple[str, ...]:
+    """Refuse a repair whose target would decide otherwise. Return the warnings of another copy."""
+    types = source._types  # pyright: ignore[reportPrivateUsage]
+    uses_tags = reader.has_tags or (types is not None and types.tagged_names)
+    if reader.has_effects:
+        loss = "the source's effect ids, so it would store a repeated command again"
+    elif uses_tags and (reader.truncated or engine.has_lost_events(source, EVENTS)):
+        stream = reader.truncated[0] if reader.truncated else EVENTS
+        loss = f"the hidden events of {stream!r}, so a selector's state would miss them"
+    else:
+        return ()
+    if is_repair:
+        raise pyesdb.RequestError(
+            f"The target would lack {loss}. Nothing was stored. Keep deciding in the source. "
+            "If the target takes no commands, add decisions='leave'."
+        )
+    return (f"The target lacks {loss}. To move a store, restore its backup.",)
 
 
 def _bind_source_id(target: pyesdb.Store, source_id: str, origin: str) -> None:

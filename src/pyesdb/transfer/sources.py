@@ -13,6 +13,7 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
+from pyesdb.model.raw_ids import has_mark
 from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import TruncatedExport
 from pyesdb.transfer.reading import LineReader
@@ -213,10 +214,16 @@ class StoreEvents(EventSource):
         self.names, self.continues = (header.source,), header.continues
         self.after = after
         self.is_selection = header.select is not None
+        self.truncated: list[str] = []
+        """The selected streams with truncated or expired events."""
+        self.has_effects = self.has_tags = False
 
     def read_records(self) -> list[StreamRecord]:
         """Read the selected streams."""
-        return read_records(self._store, self._select)
+        records = read_records(self._store, self._select)
+        active = [record for record in records if record.state == "active"]
+        self.truncated = [r.stream for r in active if r.first_version and not r.is_revived]
+        return records
 
     def list_subscriptions(self) -> tuple[str, ...]:
         """See `EventSource`."""
@@ -236,6 +243,8 @@ class StoreEvents(EventSource):
             else:
                 outputs = apply_transform(self._transform, event)
             if outputs:
+                self.has_effects |= has_mark(event.id.bytes)
+                self.has_tags |= any(output.tags for _, output in outputs)
                 size = sum([export_format.size_of(output) for _, output in outputs])
                 stream, first = outputs[0]
                 yield SourceEvent(
