@@ -26,9 +26,9 @@ class Sample:
         if previous is None:
             return {}
         seconds = self.clock - previous.clock
-        previous_counts = {store.store_id: store.position for store in previous.stores}
+        previous_counts = {store.store_id: store.appended for store in previous.stores}
         return {
-            store.store_id: max(0, store.position - previous_counts[store.store_id]) / seconds
+            store.store_id: max(0, store.appended - previous_counts[store.store_id]) / seconds
             for store in self.stores
             if store.store_id in previous_counts
         }

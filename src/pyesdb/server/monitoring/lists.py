@@ -124,7 +124,7 @@ class MonitoringQueries:
 
     def _to_store_row(self, store: SampledStore, period: m.Period | None) -> m.StoreRow:
         record, sample, figures = store.record, store.sample, store.sample.figures
-        position = None if store.recorded is None else store.recorded.position
+        appended = None if store.recorded is None else store.recorded.appended
         return m.StoreRow(
             store_id=record.store_id,
             incarnation=record.incarnation,
@@ -147,7 +147,7 @@ class MonitoringQueries:
             parked=sum([subscription.parked for subscription in figures.subscriptions]),
             lag_s=store.lag_s,
             attention=self._select_worst(store.attention),
-            rates=period and self._get_window(store, ("position",), position, period).rates(),
+            rates=period and self._get_window(store, ("appended",), appended, period).rates(),
         )
 
     def _get_window(

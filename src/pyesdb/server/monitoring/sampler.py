@@ -40,8 +40,8 @@ REFRESH_MAX = 100
 REFRESH_CPU_S, REFRESH_S = 0.04, 0.25
 """The limits on resampling for one request: the number of stores, CPU time and wall time."""
 
-STORE_SERIES = ("position", "events", "file_bytes")
-"""The fields of `StoreFigures` that have a history. The growth of `position` is the rate."""
+STORE_SERIES = ("appended", "events", "file_bytes")
+"""The fields of `StoreFigures` that have a history. The growth of `appended` is the rate."""
 
 Outcome = Literal["idle", "changed", "backlog"]
 """The result of a sampling pass. "backlog": the pass read some new stores, and more remain."""
@@ -230,10 +230,10 @@ class Sampler:
             for name in STORE_SERIES:
                 history.record((record.incarnation, name), getattr(old, name), getattr(new, name))
                 self._changes[name] += getattr(new, name) - getattr(old, name)
-            series = [((record.incarnation, "position"), new.position)]
+            series = [((record.incarnation, "appended"), new.appended)]
             store.rate = history.window(series, "15m", since=store.since).last_rate()
             if store.rate is None and store.recorded is not None:  # the series has no ring
-                store.rate = history.to_rate(new.position - old.position)
+                store.rate = history.to_rate(new.appended - old.appended)
         if store.recorded is not None and store.recorded_subscriptions is not store.subscriptions:
             for name, subscription in store.subscriptions.items():
                 previous = store.recorded_subscriptions.get(name)

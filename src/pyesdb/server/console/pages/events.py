@@ -1,6 +1,7 @@
 """The events of a store: the chart, the list with its filter, subscriptions and types."""
 
 import asyncio
+from bisect import bisect
 from contextlib import suppress
 from datetime import date, datetime, timedelta
 from functools import lru_cache
@@ -9,9 +10,11 @@ from typing import NamedTuple
 
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import monitoring as m
+from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.selectors import select
+from pyesdb.model.selectors import Clause, Selector, select
+from pyesdb.model.ticks import EXTRA, IN_UTC, REGULAR
 from pyesdb.model.wording import plural
 from pyesdb.server.console import charts, filter_line, formats, panel, snippets
 from pyesdb.server.console.charts import Column
@@ -23,6 +26,7 @@ from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 SUBSCRIPTIONS_SHOWN, TYPES_SHOWN, OFFERS_SHOWN = 6, 20, 3
 _US = 1_000_000
+_TICKS = Selector((Clause(types=tuple(sorted([REGULAR, EXTRA, IN_UTC]))),))
 
 
 class ChartPeriod(NamedTuple):
@@ -161,6 +165,9 @@ async def _load_histogram(visit: Visit) -> Histogram:
     edges = range(first, last + 1, step)
     times = (*[edge - 1 for edge in edges], last, last - 60 * _US)
     *positions, minute_ago = await visit.ask(b.PositionsAt(times))
+    query = q.ReadAll(positions[0], select=_TICKS, limit=b.ROWS_MAX, backwards=True, system=True)
+    ticks = sorted(event.position for event in (await visit.ask(query)).events)
+    counts = {position: position - bisect(ticks, position) for position in (*positions, minute_ago)}
     columns: list[Column] = []
     page_url = visit.here(as_of=None, period=name, before=None, event=None, top=None)
     for edge, (before, after) in zip(edges, pairwise(positions), strict=True):
@@ -168,9 +175,11 @@ async def _load_histogram(visit: Visit) -> Histogram:
         day, time = _format_day(start.date()), start.time().isoformat("seconds")
         is_labelled = (edge + local_us) // step % period.labelled == 0
         label = (day if name == "30d" else time[:5]) if is_labelled else ""
-        title = f"{day} {time}: {plural(after - before, 'event')}"
-        columns.append(Column(after - before, title, f"{page_url}&as_of={after}", label))
-    total, rate = positions[-1] - positions[0], positions[-1] - minute_ago
+        count = counts[after] - counts[before]
+        title = f"{day} {time}: {plural(count, 'event')}"
+        columns.append(Column(count, title, f"{page_url}&as_of={after}", label))
+    total = counts[positions[-1]] - counts[positions[0]]
+    rate = counts[positions[-1]] - counts[minute_ago]
     return Histogram(name, period.columns * period.step_s, columns, total, rate, end)
 
 
