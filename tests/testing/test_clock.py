@@ -59,3 +59,13 @@ def test_a_moment_needs_a_zone() -> None:
         pass
     with frozen_clock() as clock, pytest.raises(pyesdb.RequestError):
         clock.set(datetime(2030, 1, 1))  # noqa: DTZ001
+
+
+def test_a_scavenge_applies_max_age_right_after_the_clock_has_moved() -> None:
+    with frozen_clock() as clock, pyesdb.open(":memory:") as db:
+        store = db.create_store("shop")
+        store.append("cart", NewEvent("Opened"))
+        store.set_stream_metadata("cart", max_age=60)
+        clock.move(seconds=61)
+        store.scavenge()
+        assert list(store.read_all()) == []

@@ -21,7 +21,7 @@ from pyesdb.model.calls import validation
 from pyesdb.model.ticks import IN_UTC, ScheduledTick, append_tick, replace_tick, to_series
 from pyesdb.server.access.rights import required_rights
 from pyesdb.testing import FrozenClock, frozen_clock
-from pyesdb.worker import Tick, Worker
+from pyesdb.worker import ScheduleState, Tick, Worker
 from pyesdb.worker.cron import Cron
 from pyesdb.worker.schedules import Recurrence
 from tests.support.cluster.served import Served
@@ -242,6 +242,85 @@ def test_a_start_replaces_a_distant_tick(rig: Harness, clock: FrozenClock, befor
     assert billing.store.verify().ok
 
 
+@pytest.mark.parametrize("has_run", [False, True])
+@pytest.mark.parametrize(
+    ("before", "after", "until", "times"),
+    [
+        ("0 3 1 2 *", "0 3 1 2,8 *", "12-01", ["08-01 03:00"]),
+        ("0 3 1 2,5 *", MONTHLY, "05-02", ["03-01 03:00", "04-01 03:00", "05-01 03:00"]),
+        ("0 3 1 2,4 *", MONTHLY, "04-02", ["03-01 03:00", "04-01 03:00"]),
+        ("0 3 1 2,4 *", "0 3 2 * * in Asia/Tokyo", "04-03", ["03-02 03:00", "04-02 03:00"]),
+        (MONTHLY, "0 3 1,15 * *", "03-02", ["02-15 03:00", "03-01 03:00"]),
+        (MONTHLY, "0 3 15 * *", "03-16", ["03-15 03:00"]),  # only moved
+    ],
+)
+def test_a_more_frequent_schedule_skips_no_run(
+    local: Harness,
+    clock: FrozenClock,
+    before: str,
+    after: str,
+    until: str,
+    times: list[str],
+    *,
+    has_run: bool,
+) -> None:
+    clock.set(at("01-10 00:00" if has_run else "02-10 00:00"))
+    billing = Billing(local, before)
+    clock.set(at("02-10 00:00"))
+    assert len(billing.run(before)) == has_run
+    close_stores(local.db)
+    assert billing.run(after) == []
+    clock.set(at(f"{until} 00:00"))
+    assert billing.run(after) == times
+    assert billing.has_distinct_effects()
+
+
+def test_a_replacement_does_not_repeat_the_previous_period(
+    local: Harness, clock: FrozenClock
+) -> None:
+    billing = Billing(local, "0 3 1 2,5 *")
+    clock.set(at("02-10 00:00"))
+    assert billing.run("0 3 1 2,5 *") == ["02-01 03:00"]
+    assert billing.run("0 3 15 * *") == []
+    clock.set(at("04-16 00:00"))
+    assert billing.run("0 3 15 * *") == ["03-15 03:00", "04-15 03:00"]
+
+
+def test_a_start_does_not_repeat_the_period_of_a_moved_tick(
+    local: Harness, clock: FrozenClock
+) -> None:
+    billing = Billing(local, DAILY)
+    clock.set(at("02-02 00:00"))
+    assert billing.run(MONTHLY) == ["02-01 03:00"]  # its stored time is in January
+    assert billing.run("0 3 15 * *") == []
+    clock.set(at("03-16 00:00"))
+    assert billing.run("0 3 15 * *") == ["03-15 03:00"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "runs_at", "due"),
+    [
+        (MONTHLY, "0 9 15 * * in America/New_York", "02-15 14:00", "02-15 14:00"),
+        (DAILY, MONTHLY, "02-01 03:00", "02-01 03:00"),
+        (DAILY, "0 4 * * *", "01-10 04:00", "01-10 04:00"),
+        ("0 3 28 * *", "0 3 20 * *", "01-28 03:00", "01-20 03:00"),  # it runs late
+    ],
+)
+def test_the_state_has_the_real_times_of_a_moved_tick(
+    rig: Harness, clock: FrozenClock, before: str, after: str, runs_at: str, due: str
+) -> None:
+    def read_state() -> ScheduleState:
+        close_stores(rig.local_db)
+        return result_of(billing.declare(after).schedule_states("billing"))["t-a"]
+
+    billing = Billing(rig, before)
+    billing.run(after)
+    assert read_state() == ScheduleState(next_due=at(runs_at))
+    clock.set(at(runs_at))
+    billing.run(after)
+    assert [tick.due for tick in billing.ticks] == [at(due)] == [read_state().last_due]
+
+
 def test_a_start_opens_a_closed_store_for_its_distant_tick(local: Harness) -> None:
     billing = Billing(local, YEARLY)
     close_stores(local.db)
@@ -426,6 +505,7 @@ def test_a_skipped_tick_stays_skipped_after_a_kill(
     with monkeypatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
         patch.setattr(Recurrence, "_append", append_and_die)
         billing.run(DAILY, missed="last")
+    assert billing.declare(DAILY).schedule_states("billing")["t-a"].outcome is None
     assert billing.run(DAILY, missed="last") == ["01-11 03:00"]
 
 
@@ -509,11 +589,14 @@ def test_run_now_is_refused_while_a_tick_is_unfinished(local: Harness, clock: Fr
     assert billing.run(DAILY) == ["01-10 03:00"]
 
 
-def test_run_now_works_beside_a_parked_tick(local: Harness, clock: FrozenClock) -> None:
+def test_run_now_works_beside_a_parked_tick_and_names_it(
+    local: Harness, clock: FrozenClock, caplog: pytest.LogCaptureFixture
+) -> None:
     billing = Billing(local, DAILY)
     clock.set(at("01-10 09:00"))
     billing.park(DAILY)
     billing.run_now()
+    assert "has a parked tick in store 't-a', at position 1" in caplog.text
     assert billing.run(DAILY) == ["01-10 09:00"]
     billing.store.replay_parked("billing")
     assert billing.run(DAILY) == ["01-10 03:00"]
@@ -551,6 +634,21 @@ def test_a_restore_replays_replaced_ticks(local: Harness, clock: FrozenClock) ->
     assert [tick.due for tick in billing.ticks] == [at("01-10 00:00"), at("01-10 03:00")]
 
 
+@pytest.mark.parametrize(
+    "limit", [{"max_event_bytes": 64}, {"max_append_bytes": 64}, {"max_append_events": 1}]
+)
+def test_no_limit_on_appends_stops_a_schedule(
+    rig: Harness, clock: FrozenClock, limit: dict[str, Any]
+) -> None:
+    billing = Billing(rig, DAILY)
+    rig.db.update_store("t-a", **limit)
+    billing.run_now()
+    clock.set(at("01-10 03:00"))
+    assert billing.run(DAILY) == ["01-10 00:00", "01-10 03:00"]
+    with pytest.raises(pyesdb.LimitExceeded):
+        billing.store.append("s", [pyesdb.NewEvent("E", {"text": "x" * 64})] * 2)
+
+
 def test_extra_ticks_count_for_no_quota(local: Harness) -> None:
     billing = Billing(local, DAILY)
     event = pyesdb.NewEvent("E")
@@ -580,6 +678,12 @@ def test_run_now_names_a_wrong_schedule_or_store(local: Harness) -> None:
     ]:
         with pytest.raises(error):
             worker.run_now(name, store_id=store_id)
+    with pytest.raises(
+        pyesdb.RequestError, match=r"no schedule named 'biling'\. It has: billing\."
+    ):
+        worker.run_now("biling", store_id="t-a")
+    with pytest.raises(pyesdb.ConflictError, match="'billing' has not begun in store 't-new'"):
+        worker.run_now("billing", store_id="t-new")
 
 
 def test_the_command_runs_a_schedule_now(rig: Harness, command: Callable[..., Any]) -> None:

@@ -134,10 +134,12 @@ def test_the_command_lists_each_store_with_the_failures_first(
     assert "t-b 2030-01-01 03:00 UTC parked 2030-01-02 03:00 UTC and 1 more store" in text
     code, text = run("--store", "t-a")
     assert code == 0
+    assert "replay" not in text
     assert text.startswith("schedule billing (0 3 * * *, UTC) is next due at 2030-01-02 03:00 UTC")
     assert text.endswith("t-a 2030-01-01 03:00 UTC succeeded 2030-01-02 03:00 UTC")
     code, text = run("--store", "t-b")
     assert (code, "The provider is down." in text) == (1, True)
+    assert "use `pyesdb sub replay billing --all --store t-b`" in text
     code, text = run("--store", "t-c")
     assert (code, "No schedule of this worker runs in store 't-c'" in text) == (2, True)
     lines = map(json.loads, command(worker, "--status", "--json").out.splitlines())

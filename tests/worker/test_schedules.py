@@ -342,7 +342,7 @@ def test_the_command_shows_the_next_time_and_a_late_tick(
     ticks = Ticks(local)
     worker = ticks.declare(tz="Europe/Berlin")
     assert [entry.lag for entry in worker.behind("billing")] == [1]
-    assert "(0 3 * * *, Europe/Berlin) waits for no tick" in command(worker, "--status").out
+    assert "(0 3 * * *, Europe/Berlin) waits for a worker" in command(worker, "--status").out
     worker.run_until_idle()
     document = json.loads(command(worker, "--status", "--json").out)
     assert (document["name"], document["store"], document["lag"]) == ("billing", "t-a", 0)
@@ -350,7 +350,7 @@ def test_the_command_shows_the_next_time_and_a_late_tick(
     output = command(ticks.declare("0 9 * * *", tz="Europe/Berlin"), "--status").out
     assert "all stores are up to date" in output
     assert (
-        "schedule billing (0 9 * * *, Europe/Berlin) is next due at 2030-01-01 03:00 CET" in output
+        "schedule billing (0 9 * * *, Europe/Berlin) is next due at 2030-01-01 09:00 CET" in output
     )
     clock.set(january(1))
     assert [entry.lag for entry in worker.behind("billing")] == [1]
@@ -387,7 +387,7 @@ def test_next_ticks_has_the_running_stores(rig: Harness, clock: FrozenClock) -> 
     close_stores(rig.local_db)
     assert result_of(worker.next_ticks("billing")) == {"t-a": january(1), "t-b": january(3)}
     worker.consumer("notes", select.everything)(rig.note)
-    with pytest.raises(pyesdb.RequestError, match="not a schedule"):
+    with pytest.raises(pyesdb.RequestError, match="no schedule named"):
         result_of(worker.next_ticks("notes"))
 
 
@@ -611,12 +611,14 @@ def test_a_copy_of_an_earlier_state_gets_no_tick_from_before_the_copy(
 # -- many stores
 
 
+@pytest.mark.usefixtures("visited")
 def test_a_tick_costs_four_commits_and_no_query_but_polls(
     local: Harness, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ticks, store = start(local)
     close_stores(local.db)
     monkeypatch.setattr(scan, "WAIT_MAX_S", 0.01)
+    monkeypatch.setattr(turns, "WAIT_MAX_S", 0.01)  # a turn may come before the clock is set
     worker, calls, backend = ticks.declare(), list[str](), type(store_backend(store))
 
     def spy_on(name: str) -> None:

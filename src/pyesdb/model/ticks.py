@@ -23,6 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from pyesdb.model import commands as c
+from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.names import SCHEDULE_PREFIX
@@ -41,6 +42,8 @@ class ScheduledTick(msgspec.Struct, frozen=True):
     """A digest of the schedule's first name. Effect ids use it, so they survive a renaming."""
     kind: str = REGULAR
     """The event's type."""
+    last_run: datetime | None = None
+    """The `Tick.due` of the run that appends it. The data has no room, so the event's id has it."""
 
 
 def to_series(name: str) -> str:
@@ -48,30 +51,29 @@ def to_series(name: str) -> str:
     return c.digest_of(name).hex()
 
 
-def _to_part(stream: str, expected: int, tick: ScheduledTick, id_: bytes) -> c.StreamAppend:
+def _to_part(stream: str, expected: int, tick: ScheduledTick) -> c.StreamAppend:
     if tick.kind == IN_UTC:
         due = tick.due.astimezone(UTC)
     else:  # msgspec would shorten +00:00 to Z
         due = tick.due.isoformat(timespec="seconds")
     data = msgspec.json.encode({"due": due, "series": tick.series})
+    last_run_ms = to_us(tick.last_run) // 1000 if tick.last_run else 0
+    id_ = last_run_ms.to_bytes(6) + uuid7_bytes()[6:]
     return c.stream_append(stream, expected, [(tick.kind, id_, None, None, data, b"", ())])
 
 
 _SAMPLE = ScheduledTick(datetime(2030, 1, 1, tzinfo=UTC), to_series(""))
-TICK_BYTES = _to_part("", 0, _SAMPLE, bytes(16)).size
+TICK_BYTES = _to_part("", 0, _SAMPLE).size
 
 
 def append_tick(stream: str, expected: int, tick: ScheduledTick) -> c.AppendEvents:
     """Build the command that appends an event."""
-    return c.append_events(uuid7_bytes(), [_to_part(stream, expected, tick, uuid7_bytes())])
+    return c.append_events(uuid7_bytes(), [_to_part(stream, expected, tick)])
 
 
 def replace_tick(stream: str, expected: int, position: int, *ticks: ScheduledTick) -> c.ReplaceTick:
     """Build the command that settles the tick at `position`, and appends `ticks`."""
-    parts = [
-        _to_part(stream, version, tick, uuid7_bytes())
-        for version, tick in enumerate(ticks, expected)
-    ]
+    parts = [_to_part(stream, version, tick) for version, tick in enumerate(ticks, expected)]
     append = c.append_events(uuid7_bytes(), parts, many=True)
     return c.ReplaceTick(append.id, append.digest, 0, append.appends, many=True, position=position)
 
@@ -82,6 +84,12 @@ def decode_tick(data: bytes, kind: str = REGULAR) -> ScheduledTick:
         return replace(msgspec.json.decode(data, type=ScheduledTick), kind=kind)
     except msgspec.DecodeError as error:
         raise InvalidEvent(f"The event is not a tick of a schedule: {error}") from None
+
+
+def decode_last_run(event_id: bytes, kind: str) -> datetime | None:
+    """Return an event's `last_run`. A tick of 0.7.0 has none."""
+    last_run_ms = int.from_bytes(event_id[:6])
+    return to_datetime(last_run_ms * 1000) if last_run_ms and kind == REGULAR else None
 
 
 def check_tick(command: c.AppendEvents, part: c.StreamAppend) -> None:

@@ -94,8 +94,8 @@ class StoreScan:
         if isinstance(job.plan, SchedulePlan):
             if subscription.due is None:
                 return False  # a poll must append the next tick
-            if not job.has_checked_tick and job.plan.recurrence.is_distant(subscription.due):
-                return False  # a poll must replace it
+            if not job.has_checked_tick and job.plan.recurrence.is_due_before(subscription.due):
+                return False  # a poll may replace it
             job.has_checked_tick = True
         if not self._schedule.begin_turn(job, now):
             return False

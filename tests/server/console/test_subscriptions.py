@@ -6,6 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
+from pyesdb.operations.activity import sample
 from pyesdb.worker import Worker
 from tests.support.server.console import Browser, browser
 from tests.support.server.http import HttpServer
@@ -173,15 +174,41 @@ def test_a_schedule_shows_its_next_time_and_its_failure(
     address = f"/stores/{store.id}/subscription?name=billing"
     for page in address, f"/subscriptions?q={store.id}", f"/stores/{store.id}/subscriptions":
         assert "next in " in admin.get(page).one("main").text
+    assert "--run-now" in admin.get(address).one("main").text
     store.reset_subscription("billing", after=0)
     with store.consume("billing") as consumer:
         consumer.nack(next(consumer), "park", reason="The provider is down.")
-    assert "The provider is down." in admin.get(address).one("main").text
+    text = admin.get(address).one("main").text
+    assert "The provider is down." in text
+    assert "To run a parked tick, replay it." in text
+    assert "--run-now" not in text
     for page in address, f"/stores/{store.id}/subscriptions":
         row = admin.get(page).one(".schedules").text
         assert "1 Jan 2200, 03:00:00 UTC" in row
         assert "Failed, parked" in row
         assert "No worker has reported its expression." in row
+
+
+def test_ticks_count_neither_in_the_chart_nor_in_the_rate(
+    admin: Browser, db: pyesdb.Database, store: pyesdb.Store
+) -> None:
+    worker = Worker(db, prefix=store.id)
+    worker.schedule("billing", "0 3 * * *", after=datetime(2200, 1, 1, tzinfo=UTC))(print)
+    worker.run_until_idle()
+    store.append("s", [NewEvent("T"), NewEvent("T")])
+    worker.run_now("billing", store_id=store.id)
+    caption = admin.get(f"/stores/{store.id}").one("figcaption").text
+    assert caption.split()[0] == "2"
+    assert "2 in the last 5 min" in caption
+
+    def read_appended() -> list[int]:
+        stores = sample(db).stores
+        return [
+            each.appended for each in stores if each.store_id == store.id and each.position == 5
+        ]
+
+    until(read_appended)
+    assert read_appended() == [2]
 
 
 def test_a_reader_has_no_controls_and_is_refused(

@@ -6,6 +6,8 @@ from pyesdb.engine.machine.indexes import Ask
 from pyesdb.engine.machine.state import State
 from pyesdb.model.ticks import TICK_BYTES
 
+UNLIMITED_TICKS_SINCE = 8
+"""From this version on, the limits on the size of an append do not refuse a tick either."""
 FREED = "freed ticks"
 """The `meta` key for the number of positions whose tick a scavenge has freed (version 8)."""
 FORGOTTEN = "forgotten ticks"

@@ -151,7 +151,7 @@ SELECT position, created FROM event WHERE position = (
     FROM type WHERE name NOT IN ('$TickTime', '$TickOnce', '$TickScheduled'));
 
 -- name: newest_ticks
-SELECT e.position, e.created, t.name, e.data, d.state, d.reason
+SELECT e.position, e.created, e.id, t.name, e.data, d.state, d.reason
 FROM (SELECT position, version FROM by_stream WHERE stream = (SELECT id FROM stream WHERE name = ?2)
     ORDER BY version DESC LIMIT ?3) n
 CROSS JOIN event e ON e.position = n.position CROSS JOIN type t ON t.id = e.type

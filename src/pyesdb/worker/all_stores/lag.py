@@ -127,7 +127,7 @@ async def list_behind(
 async def list_schedule_states(
     declaration: Declaration, name: object, database: EitherDatabase
 ) -> dict[str, ScheduleState]:
-    """See `Worker.schedule_states`. It opens only the stores whose summaries lack the state."""
+    """See `Worker.schedule_states`. It opens the stores with a moved tick or no summary."""
     plan = find_schedule(declaration, name)
     states = await list_states(declaration, database)
     running = [store_id for store_id, state in states.items() if state == "running"]
@@ -135,8 +135,9 @@ async def list_schedule_states(
     for page in batched(running, PAGE_STORES, strict=False):
         for id_, summary in (await fetch_summaries(get_watched_backend(database), page)).items():
             subscription = find_as_declared(plan, summary)
-            if subscription and subscription.schedule:
-                schedules[id_] = subscription.schedule
+            state = subscription.schedule if subscription else None
+            if state and not plan.recurrence.has_moved(state):
+                schedules[id_] = state
 
     async def add(store: EitherStore) -> None:
         backend = await result_of(store_backend(store))
@@ -145,7 +146,9 @@ async def list_schedule_states(
                 page = await result_of(backend.ask(SubscriptionStates(subscription_name)))
                 [state] = page.subscriptions
                 fallback = ScheduleState(next_due=state.info.next_deferred)  # a server of 0.7.0
-                schedules[store.id] = state.schedule or fallback
+                schedules[store.id] = await plan.recurrence.correct(
+                    store, state.schedule or fallback
+                )
 
     others = [store_id for store_id in running if store_id not in schedules]
     await StoreWalk(declaration, database).run(others, add, keep_going=True, label="The check")
@@ -197,10 +200,11 @@ def find_plan(declaration: Declaration, name: object) -> Plan:
 
 def find_schedule(declaration: Declaration, name: object) -> SchedulePlan:
     """Return the schedule with this name. Raises RequestError."""
-    plan = find_plan(declaration, name)
-    if not isinstance(plan, SchedulePlan):
-        raise RequestError(f"{plan.name!r} is not a schedule, so it has no ticks.")
-    return plan
+    plans = {key: plan for key, plan in declaration.plans.items() if isinstance(plan, SchedulePlan)}
+    if not isinstance(name, str) or name not in plans:
+        names = ", ".join(plans) or "none"
+        raise RequestError(f"This worker has no schedule named {name!r:.60}. It has: {names}.")
+    return plans[name]
 
 
 async def list_states(declaration: Declaration, database: EitherDatabase) -> dict[str, str]:
@@ -247,7 +251,7 @@ async def _measure_consumer(
         progress = await result_of((await result_of(store_backend(store))).ask(q.Progress()))
         error = explain_far_start(store.id, info.position, progress.position, info.name)
     if info is not None and info.parked and error is None:
-        for first in await _read_first_parked(store, info.name):
+        for first in await read_first_parked(store, info.name):
             error = f"{info.parked:,} parked, the first at {first.event.position}: {first.reason}"
     if info is not None and info.retries and error is None and isinstance(plan, SchedulePlan):
         error = f"A tick has failed, and is retried: {info.retries[0].reason}"
@@ -262,7 +266,8 @@ def _count_late_tick(plan: ConsumerPlan, due: int | None) -> int:
     return int(isinstance(plan, SchedulePlan) and (due is None or due <= now_us()))
 
 
-async def _read_first_parked(store: EitherStore, name: str) -> list[ParkedEvent]:
+async def read_first_parked(store: EitherStore, name: str) -> list[ParkedEvent]:
+    """Return a subscription's first parked event, if it has one."""
     if isinstance(store, Store):
         return list(store.parked(name, limit=1))
     return [parked async for parked in store.parked(name, limit=1)]

@@ -1,8 +1,10 @@
 """Runs a schedule in one store on request."""
 
 from pyesdb.api.for_workers import EitherDatabase
+from pyesdb.model.errors import ConflictError, SubscriptionNotFound
 from pyesdb.model.names import check_store_id
-from pyesdb.worker.all_stores.lag import find_schedule
+from pyesdb.runtime.telemetry.log import worker_logger as logger
+from pyesdb.worker.all_stores.lag import find_schedule, read_first_parked
 from pyesdb.worker.all_stores.selecting import list_served_stores
 from pyesdb.worker.declaration import Declaration
 from pyesdb.worker.schedules import Tick
@@ -15,4 +17,16 @@ async def add_extra_tick(
     plan = find_schedule(worker, name)
     check_store_id(store_id)
     await list_served_stores(worker, database, store_id, outcome="No tick was added.")
-    return await plan.recurrence.add_extra_tick(database.store(store_id))
+    try:
+        parked = await read_first_parked(database.store(store_id), name)
+    except SubscriptionNotFound:
+        problem = f"Schedule {name!r} has not begun in store {store_id!r}."
+        raise ConflictError(f"{problem} No tick was added. Start a worker first.") from None
+    tick = await plan.recurrence.add_extra_tick(database.store(store_id))
+    if parked:
+        logger.warning(
+            "Schedule %r has a parked tick in store %r, at position %d. The added tick has other "
+            "effect ids. If both do the same work, discard the parked one.",
+            *(name, store_id, parked[0].event.position),
+        )
+    return tick

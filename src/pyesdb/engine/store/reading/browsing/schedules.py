@@ -16,7 +16,7 @@ from pyesdb.engine.store.reader import Reader
 from pyesdb.model.durations import to_us
 from pyesdb.model.names import SCHEDULE_PREFIX
 from pyesdb.model.subscriptions import ScheduleState, SubscriptionInfo, TickOutcome
-from pyesdb.model.ticks import EXTRA, decode_tick
+from pyesdb.model.ticks import EXTRA, REGULAR, decode_last_run, decode_tick
 
 _TICKS_READ = 8
 """The last run is usually the second tick from the end. Replaced ticks may come between."""
@@ -25,6 +25,7 @@ _TICKS_READ = 8
 class _Tick(NamedTuple):
     position: int
     created: int
+    id: bytes
     kind: str
     data: bytes
     state: int | None
@@ -52,7 +53,8 @@ def read_schedule(reader: Reader, number: int, info: SubscriptionInfo) -> Schedu
         is_discarded = tick.position == meta.get(f"{DISCARDED}{number}")
         outcome = "discarded" if is_discarded else _find_outcome(tick, later, info.position)
         if outcome is not None:
-            return ScheduleState(tick.due, outcome, next_due)
+            last_run = decode_last_run(later.id, later.kind) if later else None
+            return ScheduleState(last_run or tick.due, outcome, next_due)
         if later is None:  # a changed schedule may have deferred the tick to another time
             is_only_deferred = tick.state == DEFERRED and info.deferred == 1
             next_due = info.next_deferred if is_only_deferred else tick.due
@@ -61,7 +63,7 @@ def read_schedule(reader: Reader, number: int, info: SubscriptionInfo) -> Schedu
 
 
 def _find_outcome(tick: _Tick, later: _Tick | None, cursor: int) -> TickOutcome | None:
-    """Return None for a tick that has not begun, or that was replaced."""
+    """Return None for a tick that has not begun, or that was replaced or skipped."""
     if tick.state == PARKED:
         return "parked"
     if tick.reason not in (None, "", deferring.REASON):
@@ -79,4 +81,6 @@ def _has_begun(tick: _Tick, later: _Tick | None) -> bool:
     """A delivery first appends the next time. A replacement comes early, or repeats the time."""
     if later is None or later.kind == EXTRA:
         return False
+    if later.kind == REGULAR:
+        return decode_last_run(later.id, later.kind) is not None
     return to_us(tick.due) <= later.created and later.due != tick.due
