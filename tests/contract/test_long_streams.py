@@ -134,7 +134,7 @@ def test_a_decision_that_refills_a_deleted_stream_does_not_restore_its_state(
     own_store: Any, rival: Any, count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Under machine version 6, the stream then looks as if `max_count` had hidden the events."""
-    monkeypatch.setattr("pyesdb.api.decisions._mark_decision", lambda command: command)
+    monkeypatch.setattr("pyesdb.api.decisions._mark_decision", lambda command, _: command)
     counter = Decider(initial=int, evolve=lambda state, _: state + 1, version=1)
 
     def handle(appended: int, *, deletes: bool = False) -> int:
@@ -245,7 +245,7 @@ def test_a_refill_does_not_restore_the_snapshot_of_a_deleted_stream_on_an_older_
     own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.engine.machine.snapshots._precedes_deletion", lambda *_: False)
-    monkeypatch.setattr("pyesdb.api.decisions._mark_decision", lambda command: command)
+    monkeypatch.setattr("pyesdb.api.decisions._mark_decision", lambda command, _: command)
     own_store.handle(COUNTER, "s", lambda _: new_events(2), snapshot_every=1)
     own_store.set_stream_metadata("s", max_count=3)
 

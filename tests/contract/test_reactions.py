@@ -199,3 +199,37 @@ def test_an_older_stream_is_not_mistaken_for_a_missing_target(own_store: Any) ->
     enrol(own_store, "order-1", command_id, Append("invoice-1", NewEvent("Billed")))
     with pytest.raises(pyesdb.CommandMismatch):
         enrol(own_store, "order-2", command_id, Append("invoice-2", NewEvent("Billed")))
+
+
+PRICES = select.event_type("Priced")
+BILL = Append("invoice-1", NewEvent("Billed"))
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "events"),
+    [
+        (PRICES & select.tags("a"), PRICES & select.tags("b"), BILL),
+        (select.tags("a"), select.tags("a") | select.tags("b"), NewEvent("E", tags=["a"])),
+        (select.tags("a"), select.tags("b"), None),
+        (PRICES & select.stream("a"), PRICES & select.stream("b"), BILL),
+        ("a", "b", None),
+        ("a", "b", BILL),
+        ("a", "invoice-1", BILL),
+        ("a", select.tags("a"), None),
+    ],
+)
+def test_a_command_id_belongs_to_one_target(
+    own_store: Any, first: Any, second: Any, events: Any
+) -> None:
+    for command_id in uuid4(), pyesdb.to_command_id("enrol"):
+        assert not enrol(own_store, first, command_id, events)
+        with pytest.raises(pyesdb.CommandMismatch, match="another target"):
+            enrol(own_store, second, command_id, events)
+        assert enrol(own_store, first, command_id, events)
+
+
+def test_a_retry_is_a_duplicate_if_no_target_was_recorded(own_store: Any) -> None:
+    """An append of 0.7.0, or in a cluster before its upgrade, looks like this one."""
+    command_id = uuid4()
+    own_store.append_many([Append("order-1", []), BILL], command_id=command_id)
+    assert enrol(own_store, "order-1", command_id, BILL)

@@ -3,12 +3,15 @@
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from pyesdb.engine.machine.effects import ORIGIN
+from pyesdb.engine.machine.deduplication import load_outcomes
+from pyesdb.engine.machine.effects import ORIGIN, keep_effect
+from pyesdb.engine.machine.forgetting import quotes_text
 from pyesdb.engine.machine.removed_types import may_select_removed
 from pyesdb.engine.store.offline import fork
 from pyesdb.model import commands as c
-from pyesdb.model.calls.outcomes import Refused
+from pyesdb.model.calls.outcomes import Appended, Decided, Refused, decode_outcome
 from pyesdb.model.ids import to_command_id
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.raw_ids import derive_raw_id, has_mark, with_mark
@@ -144,3 +147,17 @@ def test_an_effect_has_the_origin_in_its_id_and_stays_a_duplicate(
     assert (stored == with_mark(sent)) is (origin == 0)
     new.append("s", effect, expected)  # with another command id, so the event's id decides
     assert new.versions("s") == [0, 1]
+
+
+def test_a_target_is_recorded_only_as_long_as_its_command(new: Lab) -> None:
+    effect_id = to_command_id("bill").bytes
+    new.append("s")
+    new.send(replace(new.appending(("s", ANY, events(1)), id=effect_id), target=7))
+    [(_, recorded)] = load_outcomes(new.tx, [effect_id])[effect_id]
+    outcome = decode_outcome(recorded)
+    assert isinstance(outcome, Decided)
+    assert outcome.target == 7
+    assert not quotes_text(recorded)
+    keep_effect(new.tx, effect_id, recorded)
+    [(kept,)] = new.rows("SELECT outcome FROM effect")
+    assert decode_outcome(kept) == Appended(outcome.results)

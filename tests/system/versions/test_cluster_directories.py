@@ -211,6 +211,33 @@ def test_a_purge_works_during_a_rolling_upgrade(cluster: Mixed) -> None:
 
 
 @pytest.mark.long
+def test_the_target_of_a_decision_is_recorded_only_after_the_upgrade(cluster: Mixed) -> None:
+    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
+
+    def decide_twice(name: str, second: str) -> list[bool]:
+        command_id = pyesdb.to_command_id(f"{name} {second}")
+        with pyesdb.open(cluster.url(name), timeout=60) as db:
+            store = db.create_store("decisions", exist_ok=True)
+            return [
+                store.handle(
+                    counter, stream, lambda _: None, command_id=command_id
+                ).result.duplicate
+                for stream in ("first", second)
+            ]
+
+    cluster.run("today", "a")
+    for name in "ab":
+        assert decide_twice(name, "second") == [False, True]
+    cluster.run("today", "bc")
+    cluster.wait_for("upgrade")
+    for name in "ab":
+        assert decide_twice(name, "first") == [False, True]
+        with pytest.raises(pyesdb.CommandMismatch):
+            decide_twice(name, "third")
+    cluster.check()
+
+
+@pytest.mark.long
 def test_copies_and_set_backs_work_during_a_rolling_upgrade(
     cluster: Mixed, start: Start, tmp_path: Path
 ) -> None:

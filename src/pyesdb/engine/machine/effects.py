@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.machine.state import EFFECTS_SINCE
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.outcomes import Appended, decode_outcome
+from pyesdb.model.calls.outcomes import Appended, Decided, decode_outcome, encode_outcome
 from pyesdb.model.commands import AppendEvents, Command, StreamAppend, stream_append
 from pyesdb.model.events import Record
 from pyesdb.model.limits import POSITION_MAX
@@ -92,6 +92,8 @@ def _is_kept(tx: Tx, id_: bytes, digest: bytes, outcome: Appended) -> bool:
 def keep_effect(tx: Tx, id_: bytes, encoded: bytes) -> None:
     """Keep a recorded outcome if it is an append of which the store still has an event."""
     outcome = decode_outcome(encoded)
+    if isinstance(outcome, Decided):  # its digest would confirm a guess of an erased name
+        encoded = encode_outcome(Appended(outcome.results, outcome.many, outcome.duplicate))
     if isinstance(outcome, Appended) and (position := _find_remaining_event(tx, outcome)):
         tx.run("set_effect", id_, position, encoded)
 

@@ -29,6 +29,12 @@ class AppendedAt(Appended, frozen=True, tag="a"):
     created: int = 0
 
 
+class Decided(AppendedAt, frozen=True, tag="a"):
+    """The recorded outcome of an append, with its `AppendEvents.target`. 0 means none."""
+
+    target: int = 0
+
+
 class Done(msgspec.Struct, frozen=True, array_like=True, tag="d"):
     """A command other than an append succeeded; `value` is its result."""
 
@@ -56,14 +62,15 @@ class _LegacyRefusal(msgspec.Struct, frozen=True, array_like=True, tag="r"):
 Outcome = Appended | Done | Refused
 
 encode_outcome = msgspec.msgpack.Encoder().encode
-_decoder: msgspec.msgpack.Decoder[Outcome | _LegacyRefusal] = msgspec.msgpack.Decoder(
-    Outcome | _LegacyRefusal
-)
+_Stored = Decided | Done | Refused | _LegacyRefusal
+_decoder: msgspec.msgpack.Decoder[_Stored] = msgspec.msgpack.Decoder(_Stored)
 
 
 def decode_outcome(encoded: bytes) -> Outcome:
     """Decode a recorded outcome. Raises msgspec.MsgspecError."""
     outcome = _decoder.decode(encoded)
+    if isinstance(outcome, Decided) and not outcome.target:
+        return Appended(outcome.results, outcome.many, outcome.duplicate)
     return Refused(outcome.code, outcome.fields) if isinstance(outcome, _LegacyRefusal) else outcome
 
 
