@@ -136,20 +136,20 @@ def with_class(name: str, field_name: str, **options: Any) -> Decider[Any]:
     return Decider(**{"initial": initial, "evolve": add_up, "version": 1, **options})
 
 
-@pytest.mark.parametrize("version", [None, 1])
+@pytest.mark.parametrize("versions", [(None, None), (1, 1), (None, 1)], ids=str)
 @pytest.mark.parametrize(
     ("name", "field_name", "problem"),
     [("Open", "sum", "would drop 'total'"), ("Active", "total", "does not decode")],
     ids=["field", "class"],
 )
 def test_after_a_rename_the_error_asks_for_a_converted_snapshot(
-    db: Any, own_store: Any, name: str, field_name: str, problem: str, version: int | None
+    db: Any, own_store: Any, name: str, field_name: str, problem: str, versions: Any
 ) -> None:
     store = release(db, own_store)
-    deposit(store, with_class("Open", "total", version=version))
+    deposit(store, with_class("Open", "total", version=versions[0]))
     hide_all(own_store)
     [old] = own_store.list_snapshots(stream="a")
-    renamed = with_class(name, field_name, version=version)
+    renamed = with_class(name, field_name, version=versions[1])
     with pytest.raises(IncompleteState, match=problem) as caught:
         store.state(renamed, "a")
     assert "still right" not in str(caught.value)

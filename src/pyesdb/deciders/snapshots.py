@@ -159,12 +159,11 @@ class SnapshotCodec[S]:
 
     def may_adopt(self, snapshot: Snapshot) -> bool:
         """Return True if the decider's version vouches for a snapshot that does not fit."""
-        if self.version == 1 and self.is_unversioned(snapshot):
-            return True
-        if self.version is None or not self.has_same_version(snapshot):
-            return False
-        if not self._has_own_name or snapshot.metadata.get("own_name") is False:
-            return False  # another decider may have stored it
+        if not (self.version == 1 and self.is_unversioned(snapshot)):
+            if self.version is None or not self.has_same_version(snapshot):
+                return False
+            if not self._has_own_name or snapshot.metadata.get("own_name") is False:
+                return False  # another decider may have stored it
         try:
             return not self.find_dropped_fields(snapshot) and self.has_same_initial_state(snapshot)
         except RequestError:

@@ -38,9 +38,8 @@ class Substitutes[S]:
         return next(filter(self._codec.fits, self._snapshots), None)
 
     def find_adoptable(self) -> Snapshot | None:
-        """Return the newest snapshot that the decider's version vouches for, if it decodes."""
-        snapshot = next(filter(self._codec.may_adopt, self._snapshots), None)
-        return snapshot if snapshot is not None and self._can_decode(snapshot) else None
+        """Return the newest snapshot that the decider may adopt."""
+        return next(filter(self._codec.may_adopt, self._snapshots), None)
 
     def advise(self) -> str:
         """Say how a decider that can use none of the snapshots could use one. "" if none exists."""
