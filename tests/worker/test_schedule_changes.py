@@ -286,6 +286,32 @@ def test_a_replacement_does_not_repeat_the_previous_period(
     assert billing.run("0 3 15 * *") == ["03-15 03:00", "04-15 03:00"]
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "times"),
+    [
+        ("UTC", "0 3 16 * *", ["04-16 03:00"]),
+        ("America/Lima", "0 3 16 * * in America/Lima", ["04-16 03:00"]),
+        ("Asia/Tokyo", "0 3 16 * * in Asia/Tokyo", ["04-16 03:00"]),
+        ("UTC", "0 3 1,15 * *", ["03-15 03:00", "04-01 03:00", "04-15 03:00"]),
+    ],
+)
+def test_a_start_does_not_repeat_the_period_of_a_tick_without_an_offset(
+    local: Harness, clock: FrozenClock, before: str, after: str, times: list[str]
+) -> None:
+    """February is short, so the time that is nearest to 1 March is in February."""
+    cron = Cron("billing", MONTHLY, before)
+    march = ScheduledTick(cron.find_next(at("02-10 00:00")), to_series("billing"), IN_UTC)
+    april = replace(march, due=cron.find_next(march.due))
+    billing = Billing(local, f"{MONTHLY} in {before}")
+    store_backend(billing.store).submit(replace_tick(STREAM, 0, 1, march))
+    clock.set(march.due)
+    store_backend(billing.store).submit(append_tick(STREAM, 1, april))
+    assert billing.run(f"{MONTHLY} in {before}") == ["03-01 03:00"]
+    assert billing.run(after) == []
+    clock.set(at("04-17 00:00"))
+    assert billing.run(after) == times
+
+
 def test_a_start_does_not_repeat_the_period_of_a_moved_tick(
     local: Harness, clock: FrozenClock
 ) -> None:
