@@ -179,6 +179,9 @@ def test_a_booking_takes_one_barrier(
     with client_of(import_module("booking.web").app) as client:
         client.put("/halls/bern").raise_for_status()
         client.put(course, json={"places": 1, "waiting_places": 0}).raise_for_status()
+        assert barriers == ["hall-bern"]  # a process checks a store's tags once
+        barriers.clear()
+        client.put(f"{course}-2", json={"places": 1, "waiting_places": 0}).raise_for_status()
         ada = client.post("/halls/bern/customers", json={"name": "Ada", "email": "a@example.org"})
         assert barriers == []
         booked = client.put(f"{course}/bookings/{ada.json()['customer']}")

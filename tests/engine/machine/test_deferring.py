@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pyesdb.engine.log.clock import LogClock
-from pyesdb.engine.machine import deferred_counts, tidy
+from pyesdb.engine.machine import subscriptions, tidy
 from pyesdb.engine.machine.subscriptions import DEFERRED, OVERDUE, WAKE_ROWS
 from pyesdb.engine.store.offline.fork import truncate_events
 from pyesdb.engine.store.reader import Reader
@@ -103,7 +103,7 @@ def test_an_older_file_gets_the_deferral_index_with_the_machine_version(lab: Lab
 def test_the_recorded_count_equals_the_number_of_deferred_rows(
     lab: Lab, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr(deferred_counts, "FEW", 2)
+    monkeypatch.setattr(subscriptions, "FEW", 2)
     random, recorded = Random(seed), 0
     actions = ["defer"] * 12 + ["retry", "retry", "park"]
     deferring(lab, 5)

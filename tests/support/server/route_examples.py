@@ -84,7 +84,12 @@ class Tour:
             "delete_stream": {"params": stream},
             "scavenge_store": {},
             "erase_person": {
-                "json": {"person": "7", "streams": [*stream.values()], "reason": "tour"}
+                "json": {
+                    "person": "7",
+                    "streams": [*stream.values()],
+                    "reason": "tour",
+                    "with_copies": False,
+                }
             },
             "rotate_token": {"params": name},
             "delete_token": {"params": name},

@@ -6,13 +6,13 @@ from types import TracebackType
 from typing import Self
 
 from pyesdb.api.backend import StoreBackend
-from pyesdb.api.following import FollowState
 from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
 from pyesdb.runtime.concurrency.signals import SyncWaiter
+lazy from pyesdb.api.following import FollowState
 
 
 class Follower(Iterator[RecordedEvent]):

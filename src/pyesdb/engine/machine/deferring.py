@@ -7,10 +7,9 @@ Invariants: a deferred event blocks no other event. The work of a command does n
 number of deferred events.
 """
 
-from pyesdb.engine.machine.deferred_counts import change_deferred_count
 from pyesdb.engine.machine.hiding import record_cancelled_deadline
 from pyesdb.engine.machine.state import ACTIVE, ERASING_PAST_DEFERRED_SINCE
-from pyesdb.engine.machine.subscriptions import WAKE_ROWS, Subscription
+from pyesdb.engine.machine.subscriptions import WAKE_ROWS, Subscription, change_deferred_count
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.durations import LAST_US
 

@@ -16,7 +16,6 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from pyesdb.engine.machine.deferred_counts import change_deferred_count
 from pyesdb.engine.machine.deferring import defer, queue_due_events
 from pyesdb.engine.machine.effects import record_consumer
 from pyesdb.engine.machine.refusals import over_limit, refuse
@@ -30,6 +29,7 @@ from pyesdb.engine.machine.subscriptions import (
     PARKED,
     WAITING,
     Subscription,
+    change_deferred_count,
     decode_clauses,
     earliest,
     find_by_name,

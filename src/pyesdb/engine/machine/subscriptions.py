@@ -10,6 +10,7 @@ from functools import cache
 
 import msgspec
 
+from pyesdb.engine.machine.indexes import FEW
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.engine.sqlite.statements import Row
@@ -22,6 +23,10 @@ from pyesdb.model.subscriptions import GENERATION, Kept
 DUE, IN_FLIGHT, PARKED, WAITING, OVERDUE, DEFERRED = range(6)
 REPLACING_SINCE = 4
 """The first machine version in which a subscription can replace another."""
+DEFERRED_COUNTS_SINCE = 6
+"""The first machine version that records how many events are deferred."""
+_DEFERRED_COUNT = "deferred "
+"""The prefix of the keys in `meta`. The subscription's id follows."""
 WAKE_ROWS = 256
 """One step queues at most this many deferred events."""
 
@@ -173,3 +178,28 @@ def list_previous_names(tx: Tx, row_id: int) -> list[str]:
     """Return the names that a subscription has replaced."""
     keys = [key for key in tx.meta if key.startswith(RETIRED) and tx.meta[key] == row_id]
     return [key.removeprefix(RETIRED) for key in sorted(keys)]
+
+
+def change_deferred_count(tx: Tx, subscription: int, change: int) -> None:
+    """Update a count after its rows have changed. A small count is not worth a write.
+
+    Statistics read it often. A recorded count is exact, and without one `subscription_deferred`
+    counts the rows. So a record may be dropped at any time, and an upgrade need not create one.
+    """
+    if not change or tx.meta["machine"] < DEFERRED_COUNTS_SINCE:
+        return
+    key = f"{_DEFERRED_COUNT}{subscription}"
+    if key in tx.meta:
+        count = tx.meta[key] + change
+    else:
+        count = tx.all("subscription_deferred", subscription)[0][0]
+    if count > FEW:
+        tx.set_meta(key, count)
+    else:
+        drop_deferred_count(tx, subscription)
+
+
+def drop_deferred_count(tx: Tx, subscription: int) -> None:
+    """Drop a subscription's recorded count, if it has one."""
+    if (key := f"{_DEFERRED_COUNT}{subscription}") in tx.meta:
+        tx.drop_meta(key)

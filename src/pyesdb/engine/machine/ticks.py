@@ -10,11 +10,15 @@ tick's successor, which a replay compares with it.
 
 from pyesdb.engine.machine.append import append
 from pyesdb.engine.machine.deduplication import prune_outcomes
-from pyesdb.engine.machine.deferred_counts import change_deferred_count
 from pyesdb.engine.machine.indexes import Ask
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.stored_appends import drop_payloads, to_record
-from pyesdb.engine.machine.subscriptions import DEFERRED, decode_clauses, find_by_name
+from pyesdb.engine.machine.subscriptions import (
+    DEFERRED,
+    change_deferred_count,
+    decode_clauses,
+    find_by_name,
+)
 from pyesdb.engine.machine.tick_counts import FREED
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.calls.outcomes import Appended, Refused

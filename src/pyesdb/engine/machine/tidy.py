@@ -19,7 +19,6 @@ from typing import Any
 import msgspec
 
 from pyesdb.engine.machine.append import payload_rows
-from pyesdb.engine.machine.deferred_counts import change_deferred_count, drop_deferred_count
 from pyesdb.engine.machine.state import MachineSettings
 from pyesdb.engine.machine.subscriptions import (
     DEFERRED,
@@ -27,6 +26,8 @@ from pyesdb.engine.machine.subscriptions import (
     OVERDUE,
     WAITING,
     Subscription,
+    change_deferred_count,
+    drop_deferred_count,
     find_by_number,
 )
 from pyesdb.engine.machine.transaction import TIDY, Tx
