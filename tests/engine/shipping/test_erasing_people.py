@@ -95,7 +95,7 @@ def test_the_call_fails_while_the_bucket_is_missing(
 
 @pytest.mark.parametrize(
     "stride",
-    [pytest.param(4001, marks=pytest.mark.slow), pytest.param(1999, marks=pytest.mark.long)],
+    [pytest.param(1999, marks=pytest.mark.slow), pytest.param(997, marks=pytest.mark.long)],
 )
 @pytest.mark.timeout(900)
 def test_a_repetition_finishes_a_killed_erasure(tmp_path: Path, stride: int) -> None:
