@@ -25,8 +25,9 @@ The counts are:
     lines       executed lines of the package, on the operation's own thread
 
 Lines also reveal a loop that calls nothing. Other threads' lines depend on timers, so they are not
-counted. Work inside one step or line is invisible, such as the copy of a dictionary. While the
-subjects exist, `PeriodicTasks` starts no thread: a row runs a task with `PeriodicTasks.run`.
+counted. Nor is the poll for commits of other processes, which a timer starts. Work inside one step
+or line is invisible, such as the copy of a dictionary. While the subjects exist, `PeriodicTasks`
+starts no thread: a row runs a task with `PeriodicTasks.run`.
 """
 
 import gc
@@ -185,6 +186,8 @@ def _on_statement(trace: dict[str, Any]) -> None:
 
 
 def _add(*kinds: type, **amounts: int) -> None:
+    if threading.current_thread().name == "pyesdb-poll":
+        return
     with _mutex:
         for kind in kinds:
             _totals[kind] += 1

@@ -1,5 +1,6 @@
 """The comparison notices growth in each of its counts."""
 
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -9,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb.model.commands import DeleteStream
-from tests.support.growth import COUNTS, Row, at_two_sizes, has_grown
+from tests.support.growth import COUNTS, Row, at_two_sizes, counting, has_grown
 from tests.support.scale.tools import let_rest
 from tests.support.server.tools import serving
 
@@ -48,6 +49,18 @@ def test_a_row_must_apply_the_commands_that_it_covers(subjects: Any) -> None:
     Row("nothing", id).check(subjects)
     with pytest.raises(AssertionError, match="has applied no DeleteStream"):
         Row("nothing", id, covers=(DeleteStream,)).check(subjects)
+
+
+def test_the_poll_for_commits_of_other_processes_is_not_counted(subjects: Any) -> None:
+    statements = {}
+    for name in "pyesdb-poll", "pyesdb-query":
+        thread = threading.Thread(target=subjects[1].local.stats, name=name)
+        with counting() as counts:
+            thread.start()
+            thread.join()
+        statements[name] = counts["statements"]
+    assert statements["pyesdb-poll"] == 0
+    assert statements["pyesdb-query"] > 0
 
 
 def test_a_cheap_loop_is_growth_and_a_binary_search_is_not() -> None:

@@ -39,6 +39,8 @@ class Bank:
             ledger = Append("ledger", [Booked(1)] * 4)  # so that both sizes exceed a first page
             self.store.append_many([ledger, Append(f"loan-{number}", [Booked(1)])])
         self.book()
+        self.deploy()  # so that each later deploy deletes the snapshots of an earlier one
+        self.book()
 
     def deploy(self) -> None:
         """Use the store with an event class that no earlier handle had."""
