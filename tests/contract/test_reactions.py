@@ -151,8 +151,14 @@ def test_a_retry_with_a_selector_that_only_reads_or_was_widened_is_a_duplicate(
 ) -> None:
     prices = select.event_type("Priced")
     event = NewEvent("Enrolled", tags=["physics"])
+    enrolments = select.event_type("Enrolled")
     for first, second, events in [
         (prices, prices, event),
+        (prices, prices | select.event_type("Added"), None),
+        (enrolments, select.event_type("Added", "Enrolled"), event),
+        (select.event_type("Added", "Enrolled"), enrolments, event),
+        (select.tags("physics"), enrolments & select.tags("physics"), event),
+        (select.tags("physics") | prices, select.tags("physics") | enrolments, event),
         (select.tags("physics"), select.tags("physics") | prices, event),
         (select.tags("physics"), select.tags("physics"), None),
     ]:
@@ -212,6 +218,10 @@ BILL = Append("invoice-1", NewEvent("Billed"))
         (select.tags("a"), select.tags("a") | select.tags("b"), NewEvent("E", tags=["a"])),
         (select.tags("a"), select.tags("b"), None),
         (PRICES & select.stream("a"), PRICES & select.stream("b"), BILL),
+        (PRICES, select.event_type("Paid"), None),
+        (PRICES, select.event_type("Paid"), NewEvent("Priced")),
+        (PRICES & select.tags("a"), select.event_type("Paid") & select.tags("a"), BILL),
+        (PRICES | select.event_type("Opened"), select.event_type("Opened"), NewEvent("Priced")),
         ("a", "b", None),
         ("a", "b", BILL),
         ("a", "invoice-1", BILL),
