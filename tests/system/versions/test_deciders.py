@@ -112,3 +112,44 @@ def test_a_snapshot_of_the_release_with_a_version_stays_valid(
         assert process("book()") == count
         process(f"db.store().truncate_stream('s', before_version={count}) and None")
         process("db.close()")
+
+
+LEDGER = """
+from dataclasses import dataclass
+
+import pyesdb
+
+@dataclass
+class Booked:
+    cents: int
+
+@dataclass
+class Account:
+    balance: int = 0
+
+def evolve(account: Account, event: Booked) -> Account:
+    return Account(account.balance + event.cents)
+
+types = pyesdb.EventTypes()
+types.add(Booked, tags=lambda _: ["ledger"])
+accounts = pyesdb.Decider(initial=Account, evolve=evolve)
+
+def book(db):
+    store = db.store(types=types)
+    return store.handle(accounts, "s", lambda _: Booked(1), snapshot_every=1).state.balance
+"""
+
+
+def test_a_snapshot_of_the_release_without_a_version_stays_valid(
+    start: Start, tmp_path: Path
+) -> None:
+    """An adopted snapshot would be stored again, under a second source."""
+    (tmp_path / "ledger.py").write_text(LEDGER)
+    for count, version in enumerate([LATEST, "today"], 1):
+        process = start(version)
+        process(f"import sys; sys.path.insert(0, {str(tmp_path)!r}); import ledger")
+        process(f"db = open({str(tmp_path / 'data')!r})")
+        assert process("ledger.book(db)") == count
+        assert process("len({row.source for row in db.store().list_snapshots()})") == 1
+        process(f"db.store().truncate_stream('s', before_version={count}) and None")
+        process("db.close()")
