@@ -79,13 +79,6 @@ def test_a_repair_that_would_lose_effect_ids_is_refused(two: Two, transform: Any
         copy_events(source, target, decisions="keep")  # pyright: ignore[reportArgumentType]
 
 
-def test_a_copy_without_a_transform_only_warns(two: Two) -> None:
-    source, target = two
-    source.append("orders", redeemed("A"), command_id=WEBHOOK)
-    [warning] = copy_events(source, target).warnings
-    assert "effect ids" in warning
-
-
 def test_a_nightly_copy_continues(two: Two) -> None:
     source, target = two
     source.append("orders", redeemed("A"))

@@ -70,7 +70,7 @@ def copy_events(
         subscriptions: "leave" accepts that `target` lacks the subscriptions of `source`, so its
             consumers handle the events again. Only the first copy needs it.
         decisions: "leave" accepts that `target` lacks the effect ids of `source`, and the hidden
-            events that its selectors see. Only a first copy with a `transform` needs it.
+            events that its selectors see. Only the first copy needs it.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (position, head) of `source`.
 
@@ -86,8 +86,6 @@ def copy_events(
         raise pyesdb.RequestError(f"Store {source_info.store_id!r} cannot be copied into itself.")
     if transform is not None and not callable(transform):
         raise pyesdb.RequestError(f"transform must be a function, not {transform!r:.60}.")
-    if decisions not in (None, "leave"):
-        raise pyesdb.RequestError(f"decisions must be 'leave', not {decisions!r:.40}.")
     if select is not None:
         select = source.resolve(select)
     reader = StoreEvents(source, select, after, before, transform)
@@ -102,6 +100,7 @@ def copy_events(
         limits=limits,
         custom_metadata=custom_metadata,
         subscriptions=subscriptions,
+        decisions=decisions,
         is_transformed=transform is not None,
     )
 
@@ -112,8 +111,8 @@ def copy_events(
     with open_spool() as spool:
         plan = Plan(transfer, spool, target.id)
         warnings = ()
-        if transfer.is_start and decisions is None:
-            warnings = _check_decisions(source, reader, is_repair=transform is not None)
+        if transfer.checks_decisions:
+            warnings = _check_hidden_events(source, reader, is_repair=transform is not None)
         if transform is not None and source_id is not None:
             _bind_source_id(target, source_id, reader.names[0])
         result = plan.run(report)
@@ -122,19 +121,16 @@ def copy_events(
     return replace(result, warnings=result.warnings + warnings)
 
 
-def _check_decisions(
+def _check_hidden_events(
     source: pyesdb.Store, reader: StoreEvents, *, is_repair: bool
 ) -> tuple[str, ...]:
     """Refuse a repair whose target would decide otherwise. Return the warnings of another copy."""
     types = source._types  # pyright: ignore[reportPrivateUsage]
     uses_tags = reader.has_tags or (types is not None and types.tagged_names)
-    if reader.has_effects:
-        loss = "the source's effect ids, so it would store a repeated command again"
-    elif uses_tags and (reader.truncated or engine.has_lost_events(source, EVENTS)):
-        stream = reader.truncated[0] if reader.truncated else EVENTS
-        loss = f"the hidden events of {stream!r}, so a selector's state would miss them"
-    else:
+    if not (uses_tags and (reader.truncated or engine.has_lost_events(source, EVENTS))):
         return ()
+    stream = reader.truncated[0] if reader.truncated else EVENTS
+    loss = f"the hidden events of {stream!r}, so a selector's state would miss them"
     if is_repair:
         raise pyesdb.RequestError(
             f"The target would lack {loss}. Nothing was stored. Keep deciding in the source. "

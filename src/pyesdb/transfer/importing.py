@@ -45,6 +45,7 @@ def import_events(
     limits: Literal["keep", "drop"] | None = None,
     custom_metadata: Literal["keep", "drop"] | None = None,
     subscriptions: Literal["leave"] | None = None,
+    decisions: Literal["leave"] | None = None,
     dry_run: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
@@ -97,6 +98,8 @@ def import_events(
             By default they keep it. A first import needs it if such a stream is renumbered.
         subscriptions: "leave" accepts that the target lacks the exported store's subscriptions, so
             its consumers handle the events again. Only a source's first import needs it.
+        decisions: "leave" accepts that the target lacks the exported store's effect ids, so it
+            stores a repeated command again. Only a source's first import needs it.
         dry_run: Read the whole file and compare it with the target, but store and create nothing.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (steps done, steps total). Reading is the first half of the steps.
@@ -151,6 +154,7 @@ def import_events(
                 limits=limits,
                 custom_metadata=custom_metadata,
                 subscriptions=subscriptions,
+                decisions=decisions,
                 is_continued=isinstance(reader, TableDump) and reader.is_continued,
             )
             try:

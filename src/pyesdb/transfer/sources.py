@@ -58,6 +58,7 @@ class EventSource(ABC):
     The source deliberately omits the events up to position `after`. `skipped` counts the events
     that are already stored. `last_skipped` is the last such event, if the engine must verify it.
     `continues` names the histories that a restored store continues, the oldest first.
+    `has_effects` is set once an event of an effect was yielded (`engine.machine.effects`).
     """
 
     names: tuple[str, ...]
@@ -65,6 +66,7 @@ class EventSource(ABC):
     after: int = 0
     last_skipped: SkippedEvent | None = None
     skipped: int = 0
+    has_effects: bool = False
 
     @abstractmethod
     def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
@@ -143,6 +145,7 @@ class ExportFile(EventSource):
                 event = export_format.line_to_event(line, line.id, recorded=True)
             except pyesdb.RequestError as error:
                 raise self.lines.invalid(str(error)) from error
+            self.has_effects |= has_mark(line.id.bytes)
             yield SourceEvent(last, stream, event, len(raw), line.version, line.created)
 
     def _read_lines(self) -> Iterator[bytes]:
@@ -216,7 +219,7 @@ class StoreEvents(EventSource):
         self.is_selection = header.select is not None
         self.truncated: list[str] = []
         """The selected streams with truncated or expired events."""
-        self.has_effects = self.has_tags = False
+        self.has_tags = False
 
     def read_records(self) -> list[StreamRecord]:
         """Read the selected streams."""
