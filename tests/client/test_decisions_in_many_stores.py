@@ -23,6 +23,7 @@ TYPES.add(Ordered, tags=lambda event: [f"customer:{event.customer}"])
 ORDERS = Decider(initial=int, evolve=lambda count, _: count + 1)
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("stores", [3, *long(2000)])
 def test_a_new_handle_repeats_no_check(
     database: Any, monkeypatch: pytest.MonkeyPatch, stores: int
