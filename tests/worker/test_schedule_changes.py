@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from random import Random
@@ -18,12 +19,13 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.model import commands as c
 from pyesdb.model.calls import validation
+from pyesdb.model.cron import Cron
 from pyesdb.model.ticks import IN_UTC, ScheduledTick, append_tick, replace_tick, to_series
 from pyesdb.server.access.rights import required_rights
 from pyesdb.testing import FrozenClock, frozen_clock
 from pyesdb.worker import ScheduleState, Tick, Worker
-from pyesdb.worker.cron import Cron
 from pyesdb.worker.schedules import Recurrence
+from tests.support.cli.fixtures import run_here
 from tests.support.cluster.served import Served
 from tests.support.scale.fixtures import not_replayed  # noqa: F401  (files are replaced)
 from tests.support.summaries import close_stores, run_until_quiet
@@ -374,20 +376,47 @@ def test_a_reset_runs_no_replaced_tick(local: Harness, clock: FrozenClock, befor
     assert billing.run(DAILY) == ["01-10 00:00", "01-10 03:00", "01-11 03:00", "01-12 03:00"]
 
 
-def test_a_running_worker_replaces_no_tick(local: Harness, clock: FrozenClock) -> None:
+def waits_for(worker: Worker, due: str) -> bool:
+    status = worker.status()
+    return bool(status.schedules) and status.schedules[0].next_due == at(due) and not status.busy
+
+
+@pytest.mark.parametrize("previous", [YEARLY, "0 3 10 * *"], ids=["defers", "appends"])
+def test_a_running_worker_skips_no_time_because_of_the_previous_release(
+    local: Harness, clock: FrozenClock, previous: str
+) -> None:
     billing = Billing(local, DAILY)
     worker = billing.declare(DAILY)
-    distant = ScheduledTick(at("11-01 03:00"), to_series("billing"))
-
-    def waits_for(due: datetime) -> bool:
-        status = worker.status()
-        return bool(status.schedules) and status.schedules[0].next_due == due and not status.busy
-
     with local.running(worker):
-        local.until(lambda: waits_for(at("01-10 03:00")))
-        store_backend(billing.store).submit(replace_tick(STREAM, 0, 1, distant))
-        local.until(lambda: waits_for(distant.due))
-    assert billing.store.subscription_info("billing").next_deferred == distant.due
+        local.until(lambda: waits_for(worker, "01-10 03:00"))
+        for day in 10, 11:
+            clock.set(at(f"01-{day} 03:00"))  # the running worker sleeps for real hours
+            billing.run(previous)
+            billing.store.append("s", pyesdb.NewEvent("E"))
+            local.until(partial(waits_for, worker, f"01-{day + 1} 03:00"))
+    assert [tick.due for tick in billing.ticks] == [at("01-10 03:00"), at("01-11 03:00")]
+
+
+@pytest.mark.parametrize("other", [YEARLY, MONTHLY, "0 4 * * *", "0 1,2 * * *"])
+def test_two_running_releases_do_not_replace_a_tick_in_turns(local: Harness, other: str) -> None:
+    billing = Billing(local, YEARLY)
+    workers = [billing.declare(DAILY), billing.declare(other)]
+    due = "01-10 01:00" if "1,2" in other else "01-10 03:00"
+    with local.running(workers[0]):
+        local.until(lambda: waits_for(workers[0], "01-10 03:00"))
+        with local.running(workers[1]):
+            local.until(lambda: all(waits_for(worker, due) for worker in workers))
+    assert billing.store.stats().position == 2 + ("1,2" in other)
+
+
+def test_a_worker_does_not_recall_a_tick_that_it_has_moved_far_itself(
+    local: Harness, clock: FrozenClock
+) -> None:
+    billing = Billing(local, "0 0 * * * in Pacific/Kiritimati")
+    clock.set(at("01-10 10:00"))
+    assert billing.run("30 23 * * * in Pacific/Pago_Pago") == []
+    info = billing.store.subscription_info("billing")
+    assert (info.next_deferred, billing.store.stats().position) == (at("01-12 10:30"), 1)
 
 
 class Killed(BaseException):
@@ -615,27 +644,42 @@ def test_run_now_is_refused_while_a_tick_is_unfinished(local: Harness, clock: Fr
     assert billing.run(DAILY) == ["01-10 03:00"]
 
 
-def test_run_now_works_beside_a_parked_tick_and_names_it(
-    local: Harness, clock: FrozenClock, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("on_poison", ["park_event", "park_stream"])
+def test_run_now_is_refused_until_a_parked_tick_is_replayed(
+    local: Harness, clock: FrozenClock, on_poison: str
+) -> None:
+    billing = Billing(local, DAILY, on_poison=on_poison)
+    clock.set(at("01-10 09:00"))
+    billing.park(DAILY, on_poison=on_poison)
+    with pytest.raises(pyesdb.ConflictError, match=r"at position 1\. No tick.*Replay or discard"):
+        billing.run_now()
+    billing.store.replay_parked("billing")
+    assert billing.run(DAILY) == ["01-10 03:00"]
+    billing.run_now()
+    assert billing.run(DAILY) == ["01-10 09:00"]
+
+
+@pytest.mark.parametrize(("way", "times"), [("replay", ["01-10 03:00"]), ("discard", [])])
+def test_an_operator_gets_past_an_old_parked_tick(
+    local: Harness, clock: FrozenClock, command: Callable[..., Any], way: str, times: list[str]
 ) -> None:
     billing = Billing(local, DAILY)
     clock.set(at("01-10 09:00"))
     billing.park(DAILY)
-    billing.run_now()
-    assert "has a parked tick in store 't-a', at position 1" in caplog.text
-    assert billing.run(DAILY) == ["01-10 09:00"]
-    billing.store.replay_parked("billing")
-    assert billing.run(DAILY) == ["01-10 03:00"]
-
-
-def test_run_now_names_the_replay_if_a_parked_tick_blocks_it(
-    local: Harness, clock: FrozenClock
-) -> None:
-    billing = Billing(local, DAILY, on_poison="park_stream")
-    clock.set(at("01-10 09:00"))
-    billing.park(DAILY, on_poison="park_stream")
-    with pytest.raises(pyesdb.ConflictError, match="replay it"):
-        billing.run_now()
+    clock.set(at("02-10 09:00"))
+    billing.run(DAILY)
+    billing.store.scavenge()
+    close_stores(local.db)
+    worker, run_now = billing.declare(DAILY), ["--run-now", "billing", "--store", "t-a"]
+    refusal = command(worker, *run_now)
+    assert (refusal.code != 0, "Replay or discard" in " ".join(refusal.err.split())) == (True, True)
+    status = command(worker, "--status", "--store", "t-a")
+    assert "pyesdb sub replay billing --all --store t-a" in status.out + status.err
+    options = ["--store", "t-a", "--data", str(local.target), *["--yes"] * (way == "discard")]
+    assert run_here("sub", way, "billing", "--all", *options).code == 0
+    assert billing.run(DAILY) == times
+    assert command(worker, *run_now).code == 0
+    assert billing.run(DAILY) == ["02-10 09:00"]
 
 
 def test_run_now_leaves_a_tick_that_is_already_due(local: Harness, clock: FrozenClock) -> None:

@@ -94,9 +94,10 @@ class StoreScan:
         if isinstance(job.plan, SchedulePlan):
             if subscription.due is None:
                 return False  # a poll must append the next tick
-            if not job.has_checked_tick and job.plan.recurrence.is_due_before(subscription.due):
+            is_checked = job.checked_tick == subscription.due
+            if not is_checked and job.plan.recurrence.is_due_before(subscription.due):
                 return False  # a poll may replace it
-            job.has_checked_tick = True
+            job.checked_tick = subscription.due
         if not self._schedule.begin_turn(job, now):
             return False
         is_skipped, due = self._poller.resume_without_poll(job, subscription), job.due

@@ -67,6 +67,8 @@ class StoreLag:
     """Why the rows or the consumer's effects are incomplete. `error` has the details."""
     skipped: tuple[int, ...] = ()
     """The positions of the events that an operator has let the projection skip."""
+    parked: int = 0
+    """The number of a consumer's or a schedule's parked events. A frozen store reports none."""
 
 
 @dataclass(frozen=True)

@@ -4,6 +4,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -375,3 +376,16 @@ def test_the_list_of_projections_has_pages_and_filters(site: Site) -> None:
         assert site.api.get("/workers", params={"store": "default"}).json()["workers"] == []
         listed = site.user.get("/workers", q="COUNTS t-2").one("#list")
         assert [link.text for link in listed.all("a")] == ["t-2"]
+
+
+def test_a_changed_schedule_shows_its_new_next_time(site: Site) -> None:
+    def declare(cron: str, tz: str) -> Any:
+        worker = site.worker()
+        worker.schedule("billing", cron, tz=tz, after=datetime(2200, 1, 1, tzinfo=UTC))(print)
+        return worker
+
+    declare("0 3 2 * *", "UTC").run_until_idle()
+    with site.running(declare("0 9 25 * *", "America/Lima")):
+        for page in "/stores/t-1/subscriptions", "/stores/t-1/subscription?name=billing":
+            site.until(lambda page=page: "America/Lima" in site.user.get(page).text)
+            assert "25 Jan 2200, 14:00:00 UTC" in site.user.get(page).one(".schedules").text

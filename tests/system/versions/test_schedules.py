@@ -42,8 +42,8 @@ class Releases:
         self.clock = clock
         self.ticks: list[tuple[str, str]] = []
 
-    def run_released(self, day: int, cron: str = DAILY) -> None:
-        self.clock.set(now := datetime(2030, 1, day, 12, tzinfo=UTC))
+    def run_released(self, day: int, cron: str = DAILY, hour: int = 12) -> None:
+        self.clock.set(now := datetime(2030, 1, day, hour, tzinfo=UTC))
         self.ticks += self.released(f"run_schedule({self.url!r}, {str(now)!r}, {cron!r})")
 
     def declare(self, cron: str = DAILY) -> Worker:
@@ -89,6 +89,49 @@ def test_a_released_tick_keeps_its_ids_when_its_hour_changes(releases: Releases)
     releases.run_released(1)
     releases.run_today(2, "0 4 * * *")
     assert releases.ticks == [regular(2, "04:00")]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "times"),
+    [
+        ("0 3 2 * *", "0 3 25 * *", ["01-02", "02-25", "03-25"]),  # 25 January is nearer
+        ("0 3 1 * *", "0 3 L * *", ["01-01", "02-28", "03-31"]),
+        ("0 3 28 * *", "0 3 2 * *", ["01-28", "02-02", "03-02"]),  # 2 March is nearer
+    ],
+)
+def test_a_released_tick_stays_in_its_month_when_its_day_changes(
+    releases: Releases, before: str, after: str, times: list[str]
+) -> None:
+    dues: list[datetime] = []
+    releases.run_released(1, before, hour=0)
+    releases.run_released(29, before)
+    worker = Worker(releases.url, prefix="shop")
+    worker.schedule("billing", after, tz="Europe/Berlin")(lambda _, tick: dues.append(tick.due))
+    worker.run_until_idle()
+    releases.clock.set(datetime(2030, 3, 31, 12, tzinfo=UTC))
+    worker.run_until_idle()
+    released = [f"01-{time[:2]}" for time, _ in releases.ticks]
+    assert released + [f"{due:%m-%d}" for due in dues] == times
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_a_released_worker_with_another_hour_repeats_a_day_beside_either_release(
+    releases: Releases, *, is_upgraded: bool
+) -> None:
+    """It appends its own next time after any tick. So the upgrade steps forbid this change."""
+    run_changed = releases.run_today if is_upgraded else releases.run_released
+    run_changed(1, "0 2 * * *")
+    releases.run_released(2)
+    assert [time for time, _ in releases.ticks] == ["02 02:00", "02 03:00"]
+
+
+def test_todays_worker_does_not_repeat_the_day_that_a_released_one_has_appended_again(
+    releases: Releases,
+) -> None:
+    releases.run_today(1, "0 2 * * *")
+    releases.run_released(2, hour=1)
+    releases.run_today(3, "0 2 * * *")
+    assert [time for time, _ in releases.ticks] == ["02 02:00", "03 02:00"]
 
 
 def test_a_released_worker_runs_an_extra_tick_once(releases: Releases) -> None:

@@ -136,7 +136,7 @@ async def list_schedule_states(
         for id_, summary in (await fetch_summaries(get_watched_backend(database), page)).items():
             subscription = find_as_declared(plan, summary)
             state = subscription.schedule if subscription else None
-            if state and not plan.recurrence.has_moved(state):
+            if state and not plan.recurrence.moves.has_moved(state):
                 schedules[id_] = state
 
     async def add(store: EitherStore) -> None:
@@ -146,7 +146,7 @@ async def list_schedule_states(
                 page = await result_of(backend.ask(SubscriptionStates(subscription_name)))
                 [state] = page.subscriptions
                 fallback = ScheduleState(next_due=state.info.next_deferred)  # a server of 0.7.0
-                schedules[store.id] = await plan.recurrence.correct(
+                schedules[store.id] = await plan.recurrence.moves.correct(
                     store, state.schedule or fallback
                 )
 
@@ -255,10 +255,11 @@ async def _measure_consumer(
             error = f"{info.parked:,} parked, the first at {first.event.position}: {first.reason}"
     if info is not None and info.retries and error is None and isinstance(plan, SchedulePlan):
         error = f"A tick has failed, and is retried: {info.retries[0].reason}"
+    parked = 0 if info is None else info.parked
     if skipped:
         text = f"{skipped} {error}" if error else skipped
-        return StoreLag(store.id, plan.name, lag, error=text, loss="skipped")
-    return StoreLag(store.id, plan.name, lag, error=error) if lag or error else None
+        return StoreLag(store.id, plan.name, lag, error=text, loss="skipped", parked=parked)
+    return StoreLag(store.id, plan.name, lag, error=error, parked=parked) if lag or error else None
 
 
 def _count_late_tick(plan: ConsumerPlan, due: int | None) -> int:

@@ -3,7 +3,6 @@
 from pyesdb.api.for_workers import EitherDatabase
 from pyesdb.model.errors import ConflictError, SubscriptionNotFound
 from pyesdb.model.names import check_store_id
-from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.all_stores.lag import find_schedule, read_first_parked
 from pyesdb.worker.all_stores.selecting import list_served_stores
 from pyesdb.worker.declaration import Declaration
@@ -22,11 +21,10 @@ async def add_extra_tick(
     except SubscriptionNotFound:
         problem = f"Schedule {name!r} has not begun in store {store_id!r}."
         raise ConflictError(f"{problem} No tick was added. Start a worker first.") from None
-    tick = await plan.recurrence.add_extra_tick(database.store(store_id))
-    if parked:
-        logger.warning(
-            "Schedule %r has a parked tick in store %r, at position %d. The added tick has other "
-            "effect ids. If both do the same work, discard the parked one.",
-            *(name, store_id, parked[0].event.position),
+    if parked:  # the added tick would have other effect ids
+        raise ConflictError(
+            f"Schedule {name!r} has a parked tick in store {store_id!r}, at position "
+            f"{parked[0].event.position}. No tick was added, because a later replay would repeat "
+            "its work. Replay or discard the parked tick."
         )
-    return tick
+    return await plan.recurrence.add_extra_tick(database.store(store_id))

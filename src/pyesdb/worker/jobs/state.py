@@ -126,8 +126,8 @@ class ConsumerJob(_BaseJob):
     """For a schedule: when its deferred event is due (microseconds), as last read."""
     waits_for_tick: bool = False
     """Whether a schedule needs no poll before `next_tick`, unless the store changes."""
-    has_checked_tick: bool = False
-    """Whether a schedule has had its one chance in this run to replace a distant tick."""
+    checked_tick: int | None = None
+    """The last `next_tick` that the schedule has not replaced. Only another one needs a check."""
 
     def on_acked(self, source: Source, events: Sequence[DeliveredEvent]) -> None:
         """Count the acks of handled events, and reset their `past_defers`."""

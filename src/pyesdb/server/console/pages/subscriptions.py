@@ -3,13 +3,16 @@
 import asyncio
 import json
 import shlex
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, Literal, get_args
 
 from msgspec.structs import replace
 
+from pyesdb.api.tick_moves import TickMoves
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import monitoring as m
+from pyesdb.model.cron import Cron
 from pyesdb.model.durations import parse_duration
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.formats.encoding import encode, key_to_scalar
@@ -87,6 +90,22 @@ def _find_expressions(work: m.WorkerOverview | PyesdbError) -> dict[str, tuple[s
     return {name: cron for worker in workers for name, cron in worker.schedules.items()}
 
 
+async def _with_next_run(
+    visit: Visit, state: b.SubscriptionState, work: m.WorkerOverview | PyesdbError
+) -> b.SubscriptionState:
+    """Show when a changed schedule runs next. The store keeps the old time until it has come."""
+    info = state.info
+    if state.schedule is None or not (declared := _find_expressions(work).get(info.name)):
+        return state
+    with suppress(PyesdbError):  # this server may lack the worker's zone
+        moves = TickMoves(info.name, Cron(info.name, *declared))
+        schedule = await moves.correct(visit.store, state.schedule)
+        if info.next_deferred and info.next_deferred == state.schedule.next_due:
+            info = replace(info, next_deferred=schedule.next_due)
+        return replace(state, info=info, schedule=schedule)
+    return state
+
+
 async def _to_rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.SubscriptionListRow]:
     """Combine the current state of subscriptions with their sampled curves."""
     query = m.ListSubscriptionRows(store_id=visit.store_id, limit=_SAMPLED_MAX)
@@ -123,9 +142,12 @@ async def _to_rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.Su
 async def list_subscriptions(visit: Visit) -> View:
     """Show one page of a store's subscriptions, by name."""
     states = await attempt(visit.ask(b.SubscriptionStates(None, visit.text("after"), PAGE_ROWS)))
-    rows = [] if isinstance(states, PyesdbError) else await _to_rows(visit, states.subscriptions)
     work = await load_store_work(visit)
-    rows = _count_workers(rows, work)
+    rows: list[m.SubscriptionListRow] = []
+    if not isinstance(states, PyesdbError):
+        shown = [await _with_next_run(visit, state, work) for state in states.subscriptions]
+        states = replace(states, subscriptions=shown)
+        rows = _count_workers(await _to_rows(visit, shown), work)
     return await store_view(
         visit,
         "store-subscriptions.html",
@@ -139,14 +161,16 @@ async def list_subscriptions(visit: Visit) -> View:
 @page("/stores/{store}/subscription")
 async def show_subscription(visit: Visit) -> View:
     """Show a subscription with its parked events: their reasons, and one page of the events."""
-    name, state = visit.text("name"), await load_state(visit)
+    work = await load_store_work(visit)
+    state = await _with_next_run(visit, await load_state(visit), work)
+    name = visit.text("name")
     query = b.ParkedPreviews(name, visit.text("group") or None, visit.number("after") or 0)
     groups = b.ParkedGroups(name)
     rows, summary, parked = await asyncio.gather(
         _to_rows(visit, [state]), attempt(visit.ask(groups)), attempt(visit.ask(query))
     )
     positions = [] if isinstance(parked, PyesdbError) else [p.event.position for p in parked.events]
-    clauses, work = state.info.select.clauses, await load_store_work(visit)
+    clauses = state.info.select.clauses
     return await store_view(
         visit,
         "subscription.html",
