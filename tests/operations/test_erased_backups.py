@@ -11,8 +11,9 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile
-from pyesdb.operations import back_up, backups_in, erased_backups, newest_backups, rebuild_catalog
-from pyesdb.operations.backup_files import try_read_manifest
+from pyesdb.engine.node.backups import erased_backups
+from pyesdb.engine.node.backups.backup_files import try_read_manifest
+from pyesdb.operations import back_up, backups_in, newest_backups, rebuild_catalog
 from pyesdb.operations.backup_schedule import BackupSchedule
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock

@@ -11,6 +11,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.client.database import SyncRemoteDatabase
+from pyesdb.engine.node.backups import catalog_record
 from pyesdb.model.calls import administration as a
 from pyesdb.operations import back_up, backup_catalog, backup_schedule, backups, restore_catalog
 from pyesdb.operations.backup_schedule import BackupSchedule
@@ -47,7 +48,7 @@ def restore(folder: Path, *words: str, code: int = 0) -> Answer:
 
 
 def record_of(db: Any, folder: Path) -> Path:
-    return backup_catalog.record_path(folder, backup_catalog.identity_of(db))
+    return catalog_record.record_path(folder, backup_catalog.identity_of(db))
 
 
 @pytest.mark.parametrize("way", ["directory", "server", "open server"])
@@ -291,10 +292,10 @@ def test_a_catalog_record_of_a_later_release_is_refused(database: Any, folder: P
     back_up(database, folder)
     path = record_of(database, folder)
     path.write_text(
-        json.dumps(json.loads(path.read_text()) | {"version": backup_catalog.VERSION + 1})
+        json.dumps(json.loads(path.read_text()) | {"version": catalog_record.VERSION + 1})
     )
     with pytest.raises(pyesdb.NewerFormat):
-        backup_catalog.read(folder, backup_catalog.identity_of(database))
+        catalog_record.read(folder, backup_catalog.identity_of(database))
 
 
 def test_a_backup_fails_if_its_catalog_record_cannot_be_written(
@@ -358,7 +359,7 @@ def test_a_server_rewrites_the_catalog_record_when_a_token_changes(
     database: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def recorded() -> list[str] | None:
-        found = backup_catalog.read(folder, backup_catalog.identity_of(database))
+        found = catalog_record.read(folder, backup_catalog.identity_of(database))
         return found and [token.name for token in found.catalog.tokens or ()]
 
     monkeypatch.setattr(backup_schedule, "WATCH_S", 0.01)

@@ -13,8 +13,8 @@ from pathlib import Path
 import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.backups.backup_files import backups_in, parse_start_time, try_read_manifest
 from pyesdb.operations import stale_backups
-from pyesdb.operations.backup_files import backups_in, parse_start_time, try_read_manifest
 from pyesdb.operations.backups import (
     BACKED_UP,
     back_up_one,

@@ -1,7 +1,7 @@
 """Chooses the backup files and the catalog record with which a directory restores a database."""
 
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from functools import cache, partial
 from pathlib import Path
@@ -10,18 +10,22 @@ from msgspec import structs
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
+from pyesdb.embedded.database import EmbeddedDatabase
+from pyesdb.engine.node.backups import backup_files, catalog_record
+from pyesdb.engine.node.backups.backup_files import LATER, backups_in, list_ids, try_read_manifest
+from pyesdb.engine.node.backups.catalog_record import CatalogRecord
+from pyesdb.engine.node.backups.erased_backups import is_erased
+from pyesdb.engine.node.backups.restore import open_scratch
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.node.staging import find_new_key
-from pyesdb.engine.sqlite import cipher
+from pyesdb.engine.sqlite import backup, backup_format, cipher
 from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.calls.administration import PlanReplacement
 from pyesdb.model.continuous_backup import PlannedStore, RestoredStore, Undo
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations import backup_catalog
-from pyesdb.operations.backup_catalog import CatalogRecord
-from pyesdb.operations.backup_files import backups_in, list_ids, parse_start_time, try_read_manifest
-from pyesdb.operations.erased_backups import is_erased
 from pyesdb.operations.restore_all import OnProgress, RestoreReport
 from pyesdb.operations.taken_ids import WantedStore, check_unused
 
@@ -54,6 +58,13 @@ def _plan(path: Path, target: str, keys: Keyring | None) -> PlannedStore:
     return PlannedStore(target, datetime.fromisoformat(manifest.created), path.stat().st_size)
 
 
+def _copy_with_erasures(path: Path, sealed: bytes, target: Path) -> None:
+    """The records travel in the manifest, because only the restoring node may have their key."""
+    manifest = structs.replace(read_manifest(path), later_erasures=bytearray(sealed))
+    backup.run_steps(backup_format.extract(path, manifest, target), None)
+    backup_format.append_manifest(target, manifest, backup_format.FileDigest(target), sync=False)
+
+
 class DirectorySource:
     """A `restore_all.Source` with the newest backup of each store that was not removed."""
 
@@ -63,7 +74,7 @@ class DirectorySource:
         self._paths: dict[str, Path] = {}
         self._manifests: dict[Path, Manifest] = {}
         self._warnings: list[str] = []
-        self._read_record = cache(partial(backup_catalog.read, directory))
+        self._read_record = cache(partial(catalog_record.read, directory))
         for store_id in list_ids(directory):
             self._choose_backup(backups_in(directory, store_id))
         self.store_ids, self.record = list(self._paths), self._find_newest_record()
@@ -88,15 +99,23 @@ class DirectorySource:
         """See `Source`."""
         return iter(store_ids)
 
+    @contextmanager
     def fetch(
         self, store_id: str, on_progress: OnProgress | None
-    ) -> AbstractContextManager[tuple[Path, RestoredStore]]:
+    ) -> Generator[tuple[Path, RestoredStore]]:
         """See `Source`. A renamed folder does not change the store's id."""
         restored = RestoredStore(self.describe(store_id).store_id, None)
-        return nullcontext((self._paths[store_id], restored))
+        path = self._paths[store_id]
+        if not (later := path.with_name(path.name + LATER)).exists():
+            yield path, restored
+            return
+        node = self._backend.node if isinstance(self._backend, EmbeddedDatabase) else None
+        with map_errors(later), open_scratch(node) as folder:
+            _copy_with_erasures(path, later.read_bytes(), folder / path.name)
+            yield folder / path.name, restored
 
     def record_start(self) -> None:
-        """See `Source`. Only a bucket is recorded, because no purge reaches a directory."""
+        """See `Source`. Only a bucket is recorded, because a purge only marks backup files."""
 
     def record_end(self) -> None:
         """See `record_start`."""
@@ -128,7 +147,8 @@ class DirectorySource:
         if record is None or record.stores is None:
             return False
         is_listed = manifest.incarnation in record.stores.incarnations.get(manifest.store_id, ())
-        return not is_listed and parse_start_time(path) <= record.stores.time.timestamp()
+        listed_at = record.stores.time.timestamp()
+        return not is_listed and backup_files.parse_start_time(path) <= listed_at
 
     def _is_unused(self, path: Path) -> bool:
         """True for a backup of the target's own default store without events."""

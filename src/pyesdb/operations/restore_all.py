@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Protocol
 
 import pyesdb
+from pyesdb.engine.node.backups.catalog_record import CatalogRecord
 from pyesdb.engine.shipping.parallel import map_ahead
 from pyesdb.engine.shipping.replay import scale_to_second_half
 from pyesdb.model.continuous_backup import PlannedStore, RestoredStore
 from pyesdb.model.names import SYSTEM
-from pyesdb.operations.backup_catalog import CatalogRecord
 from pyesdb.operations.restore_catalog import CatalogRestore, Outcome
 from pyesdb.operations.restore_records import select_failures
 from pyesdb.operations.taken_ids import WantedStore

@@ -8,11 +8,8 @@ Invariant: a marked backup displaces only other marked backups.
 
 from pathlib import Path
 
+from pyesdb.engine.node.backups.backup_files import STALE, backups_in, try_read_manifest
 from pyesdb.engine.sqlite.backup_format import read_manifest
-from pyesdb.operations.backup_files import SUFFIX, backups_in, list_files, try_read_manifest
-from pyesdb.platform.files import remove_file
-
-MARK = ".stale"
 
 
 def compare_with_newest(staged: Path) -> int:
@@ -38,12 +35,5 @@ def is_marked(backup: Path) -> bool:
     return _to_mark_path(backup).exists()
 
 
-def delete_unused_marks(folder: Path) -> None:
-    """Delete the marks in a store's folder whose backups are gone."""
-    for path in list_files(folder, folder.name, SUFFIX + MARK):
-        if not path.with_suffix("").exists():
-            remove_file(path, missing_ok=True)
-
-
 def _to_mark_path(backup: Path) -> Path:
-    return backup.with_name(backup.name + MARK)
+    return backup.with_name(backup.name + STALE)

@@ -7,6 +7,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.operations import backups_in
+from tests.support.cli.fixtures import run_here
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.waiting import equals, until
 
@@ -61,3 +62,28 @@ def test_a_node_hard_links_the_backup_of_an_unchanged_store(
         for text in b"the first event", b"the second event":
             store.append("s", NewEvent("E", text))
             until(lambda: is_linked(text))  # noqa: B023
+
+
+@pytest.mark.long
+def test_an_erasure_on_another_node_reaches_the_backups(cluster: Cluster, tmp_path: Path) -> None:
+    backups, new = tmp_path / "backups", tmp_path / "new"
+    nodes = [cluster.begin(name) for name in "abc"]
+    for node in nodes:
+        node.wait_until_ready()
+    wait_until_healthy(cluster.url("a"))
+    with pyesdb.open(cluster.url("b"), timeout=60) as db:
+        db.create_store("gone")
+        store = db.create_store("shop")
+        for person in "ada", "bob":
+            store.append(person, NewEvent("Registered"))
+        nodes[0].stop()
+        cluster.begin("a", "--backup-to", str(backups)).wait_until_ready()
+        wait_until_healthy(cluster.url("a"))
+        until(lambda: backups_in(backups, "shop") and backups_in(backups, "gone"))
+        store.erase_person("ada", streams=["ada"], reason="asked")
+        db.remove_store("gone", purge=True)
+        until(lambda: any(backups.glob("shop/*.later")) and any(backups.glob("gone/*.erased")))
+    assert run_here("store", "restore", "--from", str(backups), "--data", str(new)).code == 0
+    with pyesdb.open(new) as db:
+        assert "gone" not in db.list_stores()
+        assert [event.stream for event in db.store("shop").read_all()] == ["bob"]

@@ -77,6 +77,10 @@ class Manifest(msgspec.Struct, frozen=True):
     """For a backup that was rebuilt from a bucket: the name of the database's folder."""
     cleaned: int | msgspec.UnsetType = msgspec.UNSET
     """Only between nodes, for a file that was not compacted: its `local_cleaned_count`."""
+    erased_at: int = 0
+    """The time (us) of the store's newest record of an erasure; 0 before release 0.8.0."""
+    later_erasures: bytearray | msgspec.UnsetType = msgspec.UNSET
+    """Only during a restore from a directory: the result of `later_erasures.seal`."""
 
 
 class FileDigest:

@@ -5,10 +5,14 @@ or the target's id. Other copies do not count, because a test copy may have been
 """
 
 from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from hashlib import sha256
 from pathlib import Path
 
 import msgspec
 
+from pyesdb.engine.log.encoding import EntryCipher
 from pyesdb.engine.node import reconcile, staging
 from pyesdb.engine.node.backups.set_back import read_live
 from pyesdb.engine.node.catalog import ancestors
@@ -17,6 +21,7 @@ from pyesdb.engine.node.catalog.streams import read_histories
 from pyesdb.engine.node.erasure_audit import read_last_audited
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.backup_format import Manifest
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.offline import draft_erasure, unpacking
@@ -26,10 +31,12 @@ from pyesdb.model.continuous_backup import ErasureCounts, Undo
 from pyesdb.model.durations import LAST_US, to_datetime
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import ConflictError, Corrupt, PyesdbError
+from pyesdb.model.keys import Key
 from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 _ATTACHED = "later_erasures"
 """The `meta` key under which a file that was rebuilt from a bucket carries the bucket's records."""
+_HASH_BYTES = 32
 
 
 def attach(path: Path, keys: Keys, later: Erasures) -> None:
@@ -50,6 +57,30 @@ def detach(path: Path, keys: Keys) -> Erasures:
         return msgspec.msgpack.decode(rows[0][0], type=Erasures)
     except msgspec.MsgspecError, TypeError:
         raise Corrupt("The backup's records of erasures are damaged. Use another backup.") from None
+
+
+def seal(manifest: Manifest, key: Key | None, later: Erasures) -> bytes:
+    """Encode records for one backup, with its key and a checksum."""
+    body = msgspec.msgpack.encode(later)
+    if key is not None:
+        body = EntryCipher(key).encrypt(_ATTACHED.encode(), body)
+    return sha256(manifest.sha256.encode() + body).digest() + body
+
+
+def unseal(manifest: Manifest, key: Key | None) -> Erasures:
+    """Return the records that a restore from a directory has put into a manifest."""
+    if manifest.later_erasures is msgspec.UNSET:
+        return Erasures()
+    body = bytes(manifest.later_erasures[_HASH_BYTES:])
+    with suppress(msgspec.MsgspecError, Corrupt):
+        if manifest.later_erasures.startswith(sha256(manifest.sha256.encode() + body).digest()):
+            if key is not None:
+                body = EntryCipher(key).decrypt(_ATTACHED.encode(), body)
+            return msgspec.msgpack.decode(body, type=Erasures)
+    raise Corrupt(
+        f"The *.later file with the erasures of store {manifest.store_id!r} is damaged, so the "
+        "store was not restored. Stop the workers, restore its backup file alone, and erase again."
+    )
 
 
 def collect(
@@ -92,11 +123,12 @@ def collect(
     return later
 
 
-def read_store(node: Node, record: c.Record) -> Erasures:
+def read_store(node: Node, record: c.Record, after: int = 0) -> Erasures:
     """Read the records of a live or a removed store, also if only other nodes have it."""
+    read = partial(draft_erasure.read_erasures, after=after)
     if record.ready:
-        return read_live(node, record, draft_erasure.read_erasures)
-    return read_removed(node, record, draft_erasure.read_erasures)
+        return read_live(node, record, read)
+    return read_removed(node, record, read)
 
 
 def read_removed[T](node: Node, record: c.Record, read: Callable[[Reader], T]) -> T:

@@ -67,14 +67,14 @@ class Erasures(msgspec.Struct):
         self.needed = max(self.needed, other.needed)
 
 
-def read_erasures(reader: Reader) -> Erasures:
-    """Read all records of a store."""
+def read_erasures(reader: Reader, after: int = 0) -> Erasures:
+    """Read the records of a store that are later than a time."""
     with reader.transaction():
         known = erasures.read_last_time(reader.all)
         if not known:
             return Erasures()
-        records = [Erasure(*row) for row in reader.all("all_erasures")]
-        unremoved = set(reader.all("unremoved_erasures"))
+        records = [Erasure(*row) for row in reader.all("erasures_after", after)]
+        unremoved = set(reader.all("unremoved_erasures", after))
     removed = {
         (*record.key, record.reach)
         for record in records

@@ -3,7 +3,8 @@
 DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb           a backup
 DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb.erased    its mark (`erased_backups`)
 DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb.stale     another mark (`stale_backups`)
-DIRECTORY/catalog.<database id>.json                        see `backup_catalog`
+DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb.later     the erasures that it lacks
+DIRECTORY/catalog.<database id>.json                        see `catalog_record`
 """
 
 import re
@@ -12,13 +13,16 @@ from datetime import UTC, datetime
 from os import PathLike
 from pathlib import Path
 
-import pyesdb
 from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import InvalidStoreId, PyesdbError
 from pyesdb.model.names import check_store_id
+from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.clock import now_us
 
 SUFFIX = ".pyesdb"
+STALE = ".stale"
+LATER = ".later"
 _TIME = "%Y%m%dT%H%M%S%fZ"
 _STAMP = re.compile(r"[0-9]{8}T[0-9]{12}Z")
 _SAME_TIME_US = 1000
@@ -52,7 +56,7 @@ def list_ids(directory: str | PathLike[str]) -> list[str]:
     """List the store ids that have a folder in a backup directory. `lost+found` is skipped."""
     ids: list[str] = []
     for path in Path(directory).iterdir():
-        with suppress(pyesdb.InvalidStoreId):
+        with suppress(InvalidStoreId):
             if check_store_id(path.name) and path.is_dir():
                 ids.append(path.name)
     return sorted(ids)
@@ -82,9 +86,17 @@ def parse_start_time(path: Path) -> float:
     return datetime.strptime(stamp, _TIME).replace(tzinfo=UTC).timestamp()
 
 
+def delete_unused_files(folder: Path) -> None:
+    """Delete the stale marks and the later erasures of the backups that are gone."""
+    for suffix in STALE, LATER:
+        for path in list_files(folder, folder.name, SUFFIX + suffix):
+            if not path.with_suffix("").exists():
+                remove_file(path, missing_ok=True)
+
+
 def try_read_manifest(path: Path) -> Manifest | None:
     """Return a backup's manifest, or None if it is unreadable."""
     try:
         return read_manifest(path)
-    except pyesdb.PyesdbError:
+    except PyesdbError:
         return None

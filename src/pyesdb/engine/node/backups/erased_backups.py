@@ -12,15 +12,15 @@ from pathlib import Path
 
 import msgspec
 
-from pyesdb.engine.sqlite import files
-from pyesdb.operations.backup_files import (
+from pyesdb.engine.node.backups.backup_files import (
     SUFFIX,
     backups_in,
+    delete_unused_files,
     list_files,
     list_ids,
     try_read_manifest,
 )
-from pyesdb.operations.stale_backups import delete_unused_marks
+from pyesdb.engine.sqlite import files
 from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import backup_logger as logger
@@ -81,7 +81,7 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
             remove_file(_to_backup_path(path), missing_ok=True)
             files.sync(folder)  # before the mark is deleted
             logger.info("The backup %s of an erased store was deleted.", _to_backup_path(path))
-    delete_unused_marks(folder)
+    delete_unused_files(folder)
     remaining = backups_in(folder.parent, folder.name)
     for path in marks:
         hides_older = path == marks[-1] and bool(remaining) and is_erased(remaining[-1])
