@@ -52,6 +52,16 @@ types.add(Issued, person="id", personal={"email": ""})
 """
 
 
+def test_an_export_that_lacks_the_types_prints_nothing(shell: Shell) -> None:
+    shell("append", "customer-7", "Registered", '{"email":"ada@example.org"}')
+    line = "export-person", "7", "--stream", "customer-7"
+    answer = shell(*line)
+    assert (len(answer.documents), answer.err) == (1, "")
+    shell("append", "a", "Issued", '{"id":7,"email":"ada@example.org"}')
+    answer = shell(*line, code=2)
+    assert (answer.out, "stream 'a'" in answer.err) == ("", True)
+
+
 def test_erase_person_does_what_its_preview_showed(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -68,9 +78,9 @@ def test_erase_person_does_what_its_preview_showed(
         "Stream customer-7: 1 event",
         "Positions to redact: 2",
     ]
-    exported = shell("export-person", *line[1:]).documents
+    assert "--elsewhere-ok" in shell("export-person", *line[1:], code=2).err
+    exported = shell("export-person", *line[1:], "--elsewhere-ok").documents
     assert [event["data"]["email"] for event in exported] == ["ada", "ada"]
-    assert "the export lacks" in shell("export-person", *line[1:4]).err
     shell("store", "copy", "default", "staging")
     assert "--keep-copies" in shell(*line, "--elsewhere-ok", "--dry-run", code=4).err
     line += ("--with-copies",)

@@ -1,5 +1,6 @@
 """`Store.erase_person`: what goes, what stays, and what is refused."""
 
+import errno
 import logging
 import uuid
 from dataclasses import dataclass
@@ -13,7 +14,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded import erasing_people
+from pyesdb.engine.sqlite.errors import translate
 from pyesdb.model import commands as c
+from pyesdb.model.calls.outcomes import Refused, error_of
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.versions import ANY
 from tests.support.contract.erasing import MARKER, found
@@ -599,6 +602,11 @@ def test_the_address_of_a_clerk_in_the_metadata_is_no_reason_to_refuse(
 
 # -- interruptions
 
+ERRORS: dict[str, Any] = {
+    "full disk": lambda: translate(OSError(errno.ENOSPC, "full"), "store.db"),
+    "bad disk": lambda: translate(OSError(errno.EIO, "bad"), "store.db"),
+    "deadline": lambda: error_of(Refused("deadline_exceeded")),
+}
 CALLS: dict[str, Any] = {
     "erase_person": lambda shop: shop.erase_person(**ADA),
     "scavenge": lambda shop: shop.scavenge(rewrite=True),
@@ -607,7 +615,7 @@ CALLS: dict[str, Any] = {
 
 
 @patches_the_node
-@pytest.mark.parametrize("kind", [pyesdb.DiskFull, pyesdb.DeadlineExceeded])
+@pytest.mark.parametrize("cause", ERRORS)
 @pytest.mark.parametrize(
     ("call", "step"),
     [
@@ -618,13 +626,15 @@ CALLS: dict[str, Any] = {
     ],
 )
 def test_an_interrupted_call_does_not_say_that_nothing_was_stored(
-    db: Any, monkeypatch: pytest.MonkeyPatch, call: str, step: str, kind: type[Exception]
+    db: Any, monkeypatch: pytest.MonkeyPatch, call: str, step: str, cause: str
 ) -> None:
     shop = open_shop(db, allow_redaction=True)
     shop.delete_stream("customer-c2")
+    error = ERRORS[cause]()
+    assert "nothing was stored" in str(error).lower()
     with monkeypatch.context() as patch:
-        patch.setattr(step, Mock(side_effect=kind()))
-        with pytest.raises(kind, match="already be gone, but their bytes remain") as caught:
+        patch.setattr(step, Mock(side_effect=error))
+        with pytest.raises(type(error), match="already be gone, but their bytes remain") as caught:
             CALLS[call](shop)
     assert "nothing was" not in str(caught.value).lower()
     CALLS[call](shop)

@@ -149,24 +149,77 @@ def test_a_refusal_in_any_store_changes_none(db: Any, shop: Any, refusing: str) 
     assert [count(db, store_id) for store_id in ids] == [2, 2, 2]
 
 
-@pytest.mark.parametrize("state", ["unread", "deferred", "parked"])
-def test_a_frozen_store_erases_events_that_its_consumers_still_need(
-    db: Any, shop: Any, data_dir: Path, state: str
-) -> None:
+def subscribe(shop: Any, state: str) -> None:
+    """Leave the first registration in this state."""
+    shop.save_subscription("welcome", select.event_type("Registered"))
     register(shop)
     shop.append("customer-8", NewEvent("Registered", {"email": "bob"}))
-    shop.save_subscription("welcome", select.event_type("Registered"))
     if state != "unread":
         with shop.consume("welcome", window=1) as consumer:
             if state == "parked":
                 consumer.nack(consumer.get(60), "park", reason=MARKER)
             else:
                 consumer.defer(consumer.get(60), until=timedelta(days=1))
-    db.freeze_store("shop")
+
+
+@patches_the_node
+@pytest.mark.parametrize("state", ["unread", "parked"])
+@pytest.mark.parametrize("past", ["none", "seeded", "set back from a copy", "renamed"])
+def test_a_frozen_store_drops_no_delivery_of_its_own(
+    db: Any, shop: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, past: str
+) -> None:
+    monkeypatch.setattr("pyesdb.embedded.erasing_people.CONSUMERS_WAIT_S", 0)
+    if past == "seeded":
+        shop = db.copy_store("shop", "tenant")
+    elif past == "renamed":
+        db.remove_store("shop")
+        shop = db.recover_store("shop", as_="tenant")
+    subscribe(shop, state)
+    if past == "set back from a copy":
+        db.backup_store(db.copy_store("shop", "copy").id, tmp_path / "backup")
+        db.remove_store("copy", purge=True)
+        db.remove_store("shop")
+        shop = db.restore_backup(tmp_path / "backup", as_="shop")
+    db.freeze_store(shop.id)
+    with pytest.raises(pyesdb.Unavailable, match=r"events: welcome\. Thaw"):
+        shop.erase_person(**ADA)
+    db.thaw_store(shop.id)
+    if state == "parked":
+        assert len(list(shop.parked("welcome"))) == 1
+        shop.reset_subscription("welcome", after="end")
+    else:
+        with shop.consume("welcome") as consumer:
+            event = consumer.get(60)
+            assert event.stream == "customer-7"
+            consumer.ack(event)
+    db.freeze_store(shop.id)
+    assert shop.erase_person(**ADA).removed == 1
+
+
+@pytest.mark.parametrize("is_frozen", [False, True])
+def test_a_deferred_event_blocks_no_erasure(db: Any, shop: Any, is_frozen: bool) -> None:
+    subscribe(shop, "deferred")
+    if is_frozen:
+        db.freeze_store("shop")
+    assert shop.erase_person(**ADA).removed == 1
+
+
+@pytest.mark.parametrize("state", ["unread", "deferred", "parked"])
+@pytest.mark.parametrize("kind", ["copied", "recovered"])
+def test_a_frozen_copy_drops_the_deliveries_that_it_got_from_its_source(
+    db: Any, shop: Any, data_dir: Path, state: str, kind: str
+) -> None:
+    subscribe(shop, state)
+    if kind == "copied":
+        shop = db.copy_store("shop", "copy")
+        db.remove_store("shop", purge=True, with_copies=False)
+    else:
+        db.remove_store("shop")
+        shop = db.recover_store("shop", as_="copy")
     assert shop.erase_person(**ADA).removed == 1
     assert not found(data_dir)
     assert shop.verify().ok
-    db.update_store("shop", allow_redaction=True)
+    db.update_store("copy", allow_redaction=True)
     for change in (
         lambda: register(shop),
         shop.scavenge,
@@ -174,7 +227,7 @@ def test_a_frozen_store_erases_events_that_its_consumers_still_need(
     ):
         with pytest.raises(pyesdb.StoreFrozen):
             change()
-    db.thaw_store("shop")
+    db.thaw_store("copy")
     with shop.consume("welcome") as consumer:
         assert consumer.get(60).stream == "customer-8"
     assert not list(shop.parked("welcome"))

@@ -46,11 +46,11 @@ def test_the_events_are_exactly_those_that_the_erasure_changes(db: Any, seed: in
 def test_the_declared_fields_of_other_people_are_replaced(db: Any) -> None:
     store, guest = db.create_store("shop"), {"id": None, "name": "Guest"}
     store.append("mail", [sent(ADA, BOB), sent(BOB, ADA), sent(ADA, ADA), sent(ADA, guest)])
-    store.append("person-1", sent(BOB, CY))
+    store.append("person-1", [sent(BOB, CY), sent(BOB, guest), sent(guest, {"name": "Guest"})])
     db.freeze_store("shop")
     events = store.read_person(1, streams=["person-1"], fields=FIELDS)
     names = [(event.json()["from"]["name"], event.json()["to"]["name"]) for event in events]
-    assert names == [("Ada", ""), ("", "Ada"), ("Ada", "Ada"), ("Ada", ""), ("", "")]
+    assert names == [("Ada", ""), ("", "Ada"), ("Ada", "Ada"), ("Ada", ""), *[("", "")] * 3]
 
 
 def test_many_and_large_events_are_all_returned(db: Any) -> None:
@@ -67,3 +67,21 @@ def test_an_incomplete_result_needs_permission(db: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="position 2 has the person's id"):
         store.read_person(1, fields=FIELDS)
     assert len(store.read_person(1, fields=FIELDS, missing_ok=True)) == 1
+
+
+@pytest.mark.parametrize("arguments", [{"streams": ["person-1"]}, {"fields": FIELDS}])
+def test_a_forgotten_declaration_or_stream_is_refused_as_in_the_erasure(
+    db: Any, arguments: dict[str, Any]
+) -> None:
+    store = db.create_store("shop")
+    store.append("person-1", NewEvent("Registered", {"email": "ada@example.org"}))
+    store.append("mail", sent({"id": 1, "name": "ada@example.org"}, BOB))
+    with pytest.raises(pyesdb.RequestError, match="A personal value stays") as reading:
+        store.read_person(1, **arguments)
+    with pytest.raises(pyesdb.RequestError) as erasing:
+        store.erase_person(1, **arguments, dry_run=True)
+    assert str(reading.value) == str(erasing.value)
+    before = contents(store)
+    (event,) = store.read_person(1, **arguments, elsewhere_ok=True)
+    erase_person(store, "1", **arguments, elsewhere_ok=True)
+    assert [position for position, _ in before - contents(store)] == [event.position]

@@ -154,18 +154,18 @@ async def _examine_copy(
 
     Later events do not count, because a seeded tenant may have its own customer with this id.
     """
-    job = replace(job, missing_ok=True)
-    found: a.PersonFound = await result_of(run(a.FindPerson(job, copy.position), None))
-    for event in await _read_events(ask, found.positions[:1]):
+    job = replace(job, missing_ok=True, elsewhere_ok=True)
+    person: a.PersonFound = await result_of(run(a.FindPerson(job, copy.position), None))
+    for event in await _read_events(ask, person.positions[:1]):
         if copy.created is None or to_us(event.created) <= copy.created:
             return "erase"
-    if not (copy.store_id and found.is_recorded):
+    if not (copy.store_id and person.is_recorded):
         return "clean"
     if not with_copies:
         return "unclear"
     # An interrupted erasure has left old bytes. Its repetition must change no later event.
-    found = await result_of(run(a.FindPerson(job), None))
-    return "unclear" if found.positions else "erase"
+    person = await result_of(run(a.FindPerson(job), None))
+    return "unclear" if person.positions else "erase"
 
 
 async def _examine_copies(
@@ -236,10 +236,8 @@ async def read_person(store_id: str, job: ErasePerson, run: Call, ask: Call) -> 
 
 def _hide_others(job: ErasePerson, event: RecordedEvent) -> RecordedEvent:
     own = people.select_person(job.fields, event, job.person)
-    if own:  # another role counts even without an id, as a guest's does
-        others = [entry for entry in people.select_version(job.fields, event) if entry not in own]
-    else:
-        others = people.select_others(job.fields, event, job.person)
+    # A role without an id may be a guest's, also in the person's own stream.
+    others = [entry for entry in people.select_version(job.fields, event) if entry not in own]
     replacements = people.merge_replacements(others)
     for path in people.merge_replacements(own):
         replacements.pop(path, None)

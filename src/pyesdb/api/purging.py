@@ -22,23 +22,27 @@ async def purge(backend: Backend, request: a.PurgeStore, send: Callable[[], obje
         targets = await result_of(backend.administer(a.PlanPurge(request.store_id)))
         store_ids += [target.store_id for target in targets if target.store_id]
     for store_id in dict.fromkeys(store_ids):
-        await _confirm(backend, store_id, "is removed permanently", "purge")
+        await _confirm(backend, request, store_id, "is removed permanently")
 
 
-async def erase_from_trash(backend: Backend, store_id: str, send: Callable[[], object]) -> None:
+async def erase_from_trash(
+    backend: Backend, request: a.EraseFromTrash, send: Callable[[], object]
+) -> None:
     """Erase removed stores, and wait until they are gone."""
     try:
         await result_of(send())
     except StoreNotFound:  # this may be the repetition of an unconfirmed erasure
-        await _confirm(backend, store_id, "is not in the trash", "erasure")
+        await _confirm(backend, request, request.store_id, "is not in the trash")
         raise
-    await _confirm(backend, store_id, "has left the trash", "erasure")
+    await _confirm(backend, request, request.store_id, "has left the trash")
 
 
-async def _confirm(backend: Backend, store_id: str, state: str, call: str) -> None:
+async def _confirm(backend: Backend, request: object, store_id: str, state: str) -> None:
     """Raise ErasureUnconfirmed if a node or a bucket may still have erased stores of an id."""
     kept_by_cluster = not await _is_confirmed(backend, a.FinishErasure(store_id))
-    kept_by_backup = not await _is_confirmed(backend, a.FinishBackupErasure(store_id))
+    kept_by_backup = False
+    if not isinstance(request, a.ExpireFromTrash):
+        kept_by_backup = not await _is_confirmed(backend, a.FinishBackupErasure(store_id))
     reasons: list[str] = []
     if kept_by_cluster:
         reasons.append(
@@ -49,6 +53,7 @@ async def _confirm(backend: Backend, store_id: str, state: str, call: str) -> No
         reasons.append("A bucket may still have the data.")
         reasons += await explain_bucket(backend, store_id)
     if reasons:
+        call = "purge" if isinstance(request, a.PurgeStore) else "erasure"
         raise ErasureUnconfirmed(
             f"Store {store_id!r} {state}, but may not be erased everywhere. "
             f"{' '.join(reasons)} Repeat the {call} to finish it.",

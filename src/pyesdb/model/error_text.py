@@ -115,4 +115,7 @@ RECORDED = "recorded"
 AN_INT = named("int", "an int")
 A_STR = named("str", "a str")
 THE_CALL = named("call", "the call")
+UNSTORED = "unstored"
+"""Marks the claim that nothing was stored. It is false after the first step of a job."""
+NOTHING_STORED = named(UNSTORED, " Nothing was stored.")
 UPGRADE = advice(": upgrade pyesdb")

@@ -216,8 +216,8 @@ def test_a_node_that_was_down_erases_the_bytes_when_it_returns(
     assert (result.erased, result.kept_by_cluster) == (False, True)
     assert not finish_erasure(db, "gone")
     check = "store", "erase", "gone", "--missing-ok", "--yes", "--url", running.url
-    assert "its erasure is not confirmed" in run_here(*check).out
-    assert "a node may still have its data" in run_here(*check, "--keep-backups").out
+    for answer in run_here(*check), run_here(*check, "--keep-backups"):
+        assert (answer.code, "its erasure is not confirmed" in answer.out) == (1, True)
     assert running.files_with("Cy-of-Ash", "c")
     until(lambda: "still has erased data of store gone" in running.nodes["a"].said)
     assert "Erased store gone from all nodes" not in running.nodes["a"].said

@@ -15,6 +15,7 @@ from pathlib import Path
 from pyesdb.engine.node.backups import journals
 from pyesdb.engine.node.backups.events import append_event, read_state
 from pyesdb.engine.node.catalog import shipping
+from pyesdb.engine.node.copies import list_copies
 from pyesdb.engine.node.lifecycle.handlers import RequestContext
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping import awaiting, control, folding, lineage, objects, relatives
@@ -161,9 +162,11 @@ def _ship_if_no_shipper(node: Node) -> bool:
 
 def list_obstacles(node: Node, store_id: str) -> list[str]:
     """Explain why buckets still hold the erased data of an id, and what an operator must do."""
-    catalog, url, erasures = node.catalog, control.bucket_url(node), list_erasures(node, store_id)
-    is_live = (record := catalog.get(store_id)) is not None and record.exists
-    if (is_live or catalog.trash(store_id)) and not erasures:
+    url = control.bucket_url(node)
+    erasures = list_erasures(node, store_id)
+    copies = list_copies(node, store_id)
+    is_live = copies.has_own("live")
+    if copies.has_own("live", "trash") and not erasures:
         return []
     obstacles: list[str] = []
     is_copy = bool(url) and control.may_be_copy(node)
@@ -198,7 +201,7 @@ def _has_expired_store(node: Node, store_id: str) -> bool:
 
 def _describe_copies(node: Node, store_id: str) -> list[str]:
     """Describe each other folder that may have a store of an id. Raises if the listing fails."""
-    copies = find_previous_copies(node, store_id)
+    copies = list_unerased_folders(node, store_id)
     texts: list[str] = []
     for folder, id_ in copies:
         remedy = (
@@ -276,12 +279,13 @@ def _describe_copy(node: Node) -> str:
     )
 
 
-def find_previous_copies(node: Node, store_id: str) -> list[tuple[BackupFolder, str]]:
-    """Like `lineage.find_previous_copies`, but check the folders at the database's own URL.
+def list_unerased_folders(node: Node, store_id: str) -> list[tuple[BackupFolder, str]]:
+    """Return `KnownCopies.folders`, after a check of the folders at the database's own URL.
 
     For other URLs, this process may lack the credentials, or see another machine's disk.
     """
-    url, copies = control.bucket_url(node), lineage.find_previous_copies(node, store_id)
+    url = control.bucket_url(node)
+    copies = list_copies(node, store_id).folders
     if not (url and copies) or control.may_be_copy(node):
         return copies
     return [

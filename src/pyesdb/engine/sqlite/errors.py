@@ -10,7 +10,7 @@ from pathlib import Path
 import apsw
 
 from pyesdb.engine.sqlite.forking import has_inherited
-from pyesdb.model.error_text import Message, advice, named
+from pyesdb.model.error_text import UNSTORED, Message, advice, named
 from pyesdb.model.errors import (
     AccessDenied,
     Corrupt,
@@ -70,7 +70,7 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             return Forked()  # a child continued an operation of its parent
         case _ if errno := _disk_full_errno(error, system_errno):
             problem, remedy = _DISK_FULL[errno]
-            return DiskFull(f"{problem} at {path}: nothing was stored; {remedy}")
+            return DiskFull(f"{problem} at {path}" + _UNSTORED + f"; {remedy}")
         case apsw.CorruptError() | apsw.NotADBError():
             restore = format_remedy(path, "restore a backup of this store")
             return Corrupt(f"{path} is damaged ({error})" + restore)
@@ -94,7 +94,7 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
         case apsw.BusyError() | apsw.LockedError():
             return Unavailable(f"{path} is in use by another program ({error}): try again.")
         case apsw.IOError() | apsw.CantOpenError() | OSError() | MemoryError() | apsw.NoMemError():
-            return Unavailable(f"{_describe_failure(error, path)}, then try again.")
+            return Unavailable(_describe_failure(error, path) + ", then try again.")
         case _:
             return Fault(f"{path}: {type(error).__name__}: {error}")
 
@@ -121,6 +121,7 @@ def _find_unreadable_file(path: Path | str) -> str:
     return ""
 
 
+_UNSTORED = named(UNSTORED, ": nothing was stored")
 _DISK_FULL = {
     ENOSPC: ("The disk is full", "free some space"),
     EDQUOT: ("The disk quota is exceeded", "remove files of this user, or raise the quota"),
@@ -164,7 +165,7 @@ def _describe_failure(error: BaseException, path: Path | str) -> str:
             problem, remedy = f"There is no memory left to work with {path}", "free some"
         case _:
             problem, remedy = f"{path} could not be read or written ({error})", "check the disk"
-    return f"{problem}: nothing was stored; {remedy}"
+    return problem + _UNSTORED + f"; {remedy}"
 
 
 def format_remedy(path: Path | str, standalone: str) -> Message:

@@ -130,12 +130,12 @@ def has_hidden_events(reader: Reader, streams: tuple[str, ...]) -> bool:
 
 
 def find_blocking_subscriptions(
-    reader: Reader, streams: tuple[str, ...] | UnsetType = UNSET
+    reader: Reader, streams: tuple[str, ...] | UnsetType = UNSET, copied: int = 0
 ) -> tuple[str, ...]:
     """Return the subscriptions that keep a scavenge from removing hidden events."""
     names: dict[str, None] = {}
     with reader.transaction():
-        needed = NeededEvents(reader.all)
+        needed = NeededEvents(reader.all, copied)
         for id_, name in list_streams_to_sweep(reader.all, streams, 0, _STREAMS):
             for row in reader.all("events_to_sweep", id_, 0, 1):
                 names.update(dict.fromkeys(needed.find_subscribers(name, row[1], to_record(row))))

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.node import full_disk, trash
 from pyesdb.engine.node.catalog import first_event
-from pyesdb.engine.node.copies import explain_other_ids, list_copies, list_live_copies, locate
+from pyesdb.engine.node.copies import explain_other_ids, list_copies, list_live_copies
 from pyesdb.engine.node.lifecycle import stores
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.replicas import files as replica_files
@@ -20,9 +20,8 @@ from pyesdb.model.wording import abridge
 
 def plan_purge(context: RequestContext, request: a.PlanPurge) -> list[a.PurgeTarget]:
     """List the stores of an id, and then their copies. A hidden copy has no id."""
-    node = context.node
-    own = [locate(node, key) for key in node.catalog.list_incarnations(request.store_id)]
-    return own + [_hide(context, copy) for copy in list_copies(node, request.store_id)]
+    copies = list_copies(context.node, request.store_id, is_purge=True)
+    return copies.own + [_hide(context, copy) for copy in copies.others]
 
 
 def _hide(context: RequestContext, copy: a.PurgeTarget) -> a.PurgeTarget:
@@ -43,7 +42,7 @@ def purge_store(context: RequestContext, request: a.PurgeStore) -> None:
 def _erase_copies(context: RequestContext, request: a.PurgeStore, state: str) -> None:
     node = context.node
     while request.with_copies is not False:
-        copies = list_copies(node, request.store_id)
+        copies = list_copies(node, request.store_id, is_purge=True).others
         copies = [copy for copy in copies if copy.place != "erased"]
         if not copies:
             return

@@ -19,6 +19,7 @@ from pyesdb.engine.store.cache_sizes import (
 )
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.writing.known_state import KnownState
+from pyesdb.model.error_text import NOTHING_STORED
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
@@ -201,7 +202,7 @@ class WriteConnection:
         if is_busy:
             connection.keep_wal()
             text = f"{self._wal_name} was deleted or replaced while the store was in use"
-            raise CommitInDoubtError(text, Unavailable(f"{text}; nothing was stored: try again."))
+            raise CommitInDoubtError(text, Unavailable(f"{text}." + NOTHING_STORED + " Try again."))
         logger.warning(
             "%s was deleted while the store was in use. Nothing is lost: this process still had it "
             "open, and has saved its content. Never delete the files beside a store.",

@@ -93,11 +93,11 @@ async def erase_store(visit: Visit) -> ActionForm:
         except ErasureUnconfirmed as error:
             text = f"The erasure of {store_id} is not finished."
             command = f"store erase {store_id} --incarnation {store.incarnation} --missing-ok"
+            if keep:
+                command += " --keep-backups"
             warnings = [formats.sentence(error), f"To repeat it, run `pyesdb {command}`."]
             return ActionResult(text, back, warnings=warnings)
         note = " Any backups in a bucket stay." if keep or is_set_back else ""
-        if keep and visit.options.nodes:
-            note += " Each node deletes its files when it is running."
         return ActionResult(f"Erased the store {store_id}.{note}", back)
 
     about = f"This deletes {formats.size(store.bytes)} of data permanently"
