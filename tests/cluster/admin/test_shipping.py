@@ -12,8 +12,10 @@ from pyesdb import NewEvent, operations
 from pyesdb.cluster.nats.process import find_program
 from pyesdb.operations.backup_catalog import identity_of
 from pyesdb.operations.cluster import describe
+from tests.support import lost_disks
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.options import chosen
 from tests.support.purging import begin_purge
 from tests.support.shipping import bucket_content, journal_content, texts_in
 from tests.support.waiting import equals, until
@@ -134,6 +136,19 @@ def test_a_cluster_that_is_lost_just_after_a_set_back_keeps_the_tenant(
         assert not report.errors
         assert texts_in(target.store("acme")) == ["first", "b", "c"]
     assert any("before the set-back" in text for store in report.stores for text in store.warnings)
+
+
+@pytest.mark.long
+def test_each_state_of_the_bucket_recovers_the_tenants(cluster: Cluster, tmp_path: Path) -> None:
+    settings = tmp_path / "pyesdb.toml"
+    settings.write_text('backup_round = "0.5s"\n')
+    options = "--config", str(settings), "--backup-to", (tmp_path / "bucket").as_uri()
+    nodes = [cluster.begin(name, *options, wrapper=lost_disks.wrap(tmp_path)) for name in "abc"]
+    for node in nodes:
+        node.wait_until_ready()
+    wait_until_healthy(cluster.url("a"))
+    with pyesdb.open(cluster.address("abc"), timeout=60) as db:
+        lost_disks.run(db, tmp_path, chosen.seed or "1", times=1)
 
 
 @pytest.mark.long
