@@ -85,3 +85,40 @@ def test_a_forgotten_declaration_or_stream_is_refused_as_in_the_erasure(
     (event,) = store.read_person(1, **arguments, elsewhere_ok=True)
     erase_person(store, "1", **arguments, elsewhere_ok=True)
     assert [position for position, _ in before - contents(store)] == [event.position]
+
+
+ORDERS = [{"type": "Ordered", "person": "customer", "personal": {"email": ""}}]
+
+
+@pytest.mark.parametrize(
+    ("id_field", "email"),
+    [({"customer": None}, "ada@example.org"), ({}, "ada@example.org"), ({"customer": 2}, "")],
+)
+def test_the_only_role_in_a_named_stream_is_the_persons_unless_it_has_another_id(
+    db: Any, id_field: dict[str, object], email: str
+) -> None:
+    store = db.create_store("shop")
+    store.append("order-1", NewEvent("Ordered", {**id_field, "email": "ada@example.org"}))
+    (event,) = store.read_person(1, streams=["order-1"], fields=ORDERS)
+    assert event.json()["email"] == email
+
+
+def test_a_value_elsewhere_in_a_returned_event_is_not_missing(db: Any) -> None:
+    store = db.create_store("shop")
+    order = {"customer": 1, "email": "ada@example.org", "note": "Write to ada@example.org"}
+    store.append("order-1", NewEvent("Ordered", order))
+    assert [event.json() for event in store.read_person(1, fields=ORDERS)] == [order]
+    with pytest.raises(pyesdb.RequestError, match="elsewhere_ok"):
+        store.erase_person(1, fields=ORDERS, dry_run=True)
+    store.append("order-1", NewEvent("Mailed", {"to": "ada@example.org"}))
+    with pytest.raises(pyesdb.RequestError, match="'Mailed' at position 2"):
+        store.read_person(1, fields=ORDERS)
+
+
+def test_a_customer_without_declared_fields_is_exported(db: Any) -> None:
+    store = db.create_store("shop")
+    for name in ("ada", "bob"):
+        mail = {"to": f"{name}@example.org", "from": "shop@example.org"}
+        store.append(f"person-{name}", NewEvent("Mailed", mail))
+    (event,) = store.read_person("ada", streams=["person-ada"])
+    assert event.json()["to"] == "ada@example.org"

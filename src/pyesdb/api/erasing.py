@@ -235,9 +235,12 @@ async def read_person(store_id: str, job: ErasePerson, run: Call, ask: Call) -> 
 
 
 def _hide_others(job: ErasePerson, event: RecordedEvent) -> RecordedEvent:
+    declared = people.select_version(job.fields, event)
+    roles = {entry.person for entry in declared}
+    if len(roles) == 1 and not people.select_others(job.fields, event, job.person):
+        return event  # without an id, it is in a named stream, as the person's order as a guest is
     own = people.select_person(job.fields, event, job.person)
-    # A role without an id may be a guest's, also in the person's own stream.
-    others = [entry for entry in people.select_version(job.fields, event) if entry not in own]
+    others = [entry for entry in declared if entry not in own]  # a guest's role has no id
     replacements = people.merge_replacements(others)
     for path in people.merge_replacements(own):
         replacements.pop(path, None)

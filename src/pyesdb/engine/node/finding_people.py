@@ -73,6 +73,8 @@ class ErasurePlan:
         """The other email addresses in the person's streams, each with its first event's type."""
         self._addresses: set[str] = set()
         """The declared and the undeclared addresses."""
+        self._skipped: set[int] = set()
+        """The positions of the events that may have a personal value in any place."""
         self._is_shared = cache(self._search_same_role)
         self._is_declared_for_others = cache(self._search_other_people)
 
@@ -123,14 +125,15 @@ class ErasurePlan:
         if self._values and not job.keep_snapshots:
             self._runtime.ask(self._check_snapshots)
 
-    def check_other_places(self) -> None:
+    def check_other_places(self, skipped: Iterable[int] = ()) -> None:
         """Raise RequestError if a stream or a declaration was forgotten, as far as values show."""
+        self._skipped = set(skipped)
         person = self._job.person
         declared = _find_addresses("\n".join(self._values))
         for address in declared:
             self._undeclared.pop(address, None)
         self._addresses = {*declared, *self._undeclared} - {person.casefold()}
-        if self._job.elsewhere_ok or not (self._addresses or self._values):
+        if not (self._addresses or self._values):
             return
         excused = self._check_addresses()
         # Other people's addresses, and values that are no addresses, count only beside the id.
@@ -167,7 +170,7 @@ class ErasurePlan:
     def _check_event(self, event: RecordedEvent) -> set[str]:
         job = self._job
         is_skipped = job.missing_ok and any(entry.type == event.type for entry in job.fields)
-        if event.stream in self.streams or is_skipped:
+        if event.stream in self.streams or event.position in self._skipped or is_skipped:
             return set()
         part = f"the event {event.type!r} at position {event.position:,}"
         excused = self._check_text(self._to_undeclared_text(event), event.stream, part)
