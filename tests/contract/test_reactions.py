@@ -158,6 +158,8 @@ def test_a_retry_with_a_selector_that_only_reads_or_was_widened_is_a_duplicate(
         (enrolments, select.event_type("Added", "Enrolled"), event),
         (select.event_type("Added", "Enrolled"), enrolments, event),
         (select.tags("physics"), enrolments & select.tags("physics"), event),
+        (enrolments & select.tags("physics"), select.tags("physics"), event),
+        (enrolments & select.tags("physics"), select.tags("physics"), None),
         (select.tags("physics") | prices, select.tags("physics") | enrolments, event),
         (select.tags("physics"), select.tags("physics") | prices, event),
         (select.tags("physics"), select.tags("physics"), None),
