@@ -4,12 +4,14 @@ from collections.abc import Callable
 from io import BytesIO
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select, to_command_id
 from pyesdb.transfer import ImportResult, copy_events, export_events, import_events
+from pyesdb.transfer.engine import BATCH
 from tests.support.cli.fixtures import run_here
 from tests.support.transfer.fixtures import Two
 
@@ -50,6 +52,27 @@ def test_a_selection_without_effects_is_accepted(two: Two, move: Move) -> None:
     pay(source)
     source.append("orders", NewEvent("Ordered"))
     assert move(source, target, select=select.stream("orders")).events == 1
+
+
+@both_ways
+@pytest.mark.parametrize("version", [4, 7])
+def test_a_random_id_that_ends_like_a_mark_is_accepted(two: Two, move: Move, version: int) -> None:
+    """One of 43 stores with 100 million events has such an id."""
+    source, target = two
+    id_ = UUID(f"019a1b2c-3d4e-{version}f60-8172-8394effec71d")
+    source.append("orders", NewEvent("Ordered", id=id_))
+    assert move(source, target).events == 1
+
+
+@both_ways
+def test_an_effect_in_the_last_batch_stores_no_earlier_batch(two: Two, move: Move) -> None:
+    source, target = two
+    for _ in range(3):
+        source.append("orders", [NewEvent("Ordered") for _ in range(BATCH)])
+    pay(source)
+    with pytest.raises(pyesdb.RequestError, match="effect ids"):
+        move(source, target)
+    assert target.verify().entries == 0
 
 
 @both_ways

@@ -58,7 +58,7 @@ class EventSource(ABC):
     The source deliberately omits the events up to position `after`. `skipped` counts the events
     that are already stored. `last_skipped` is the last such event, if the engine must verify it.
     `continues` names the histories that a restored store continues, the oldest first.
-    `has_effects` is set once an event of an effect was yielded (`engine.machine.effects`).
+    `has_effects` is set once an effect's event was yielded: its id has the mark, and version 8.
     """
 
     names: tuple[str, ...]
@@ -145,7 +145,7 @@ class ExportFile(EventSource):
                 event = export_format.line_to_event(line, line.id, recorded=True)
             except pyesdb.RequestError as error:
                 raise self.lines.invalid(str(error)) from error
-            self.has_effects |= has_mark(line.id.bytes)
+            self.has_effects |= has_mark(line.id.bytes) and line.id.version == 8
             yield SourceEvent(last, stream, event, len(raw), line.version, line.created)
 
     def _read_lines(self) -> Iterator[bytes]:
@@ -246,7 +246,7 @@ class StoreEvents(EventSource):
             else:
                 outputs = apply_transform(self._transform, event)
             if outputs:
-                self.has_effects |= has_mark(event.id.bytes)
+                self.has_effects |= has_mark(event.id.bytes) and event.id.version == 8
                 self.has_tags |= any(output.tags for _, output in outputs)
                 size = sum([export_format.size_of(output) for _, output in outputs])
                 stream, first = outputs[0]
