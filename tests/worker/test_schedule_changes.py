@@ -419,6 +419,40 @@ def test_a_worker_does_not_recall_a_tick_that_it_has_moved_far_itself(
     assert (info.next_deferred, billing.store.stats().position) == (at("01-12 10:30"), 1)
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "due"),
+    [
+        ("0 5 * * FRI", DAILY, "01-11 05:00"),
+        ("0 3 20 2,5,8,11 *", "0 3 15 * *", "02-20 03:00"),
+    ],
+)
+def test_a_worker_does_not_recall_a_tick_that_waits_for_its_stored_time(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, before: str, after: str, due: str
+) -> None:
+    """An equal tick would wait as long, so the worker would replace it without end."""
+
+    async def fail(*_: Any) -> None:
+        raise Killed
+
+    billing = Billing(local, before)
+    close_stores(local.db)
+    monkeypatch.setattr(Recurrence, "_replace", fail)
+    assert billing.run(after) == []
+    assert billing.store.subscription_info("billing").next_deferred == at(due)
+
+
+def test_a_replacement_by_the_previous_release_does_not_repeat_a_moved_run(
+    local: Harness, clock: FrozenClock
+) -> None:
+    billing, monthly = Billing(local, DAILY), "0 5 10 * *"
+    clock.set(at("01-10 05:00"))
+    assert billing.run(monthly) == ["01-10 05:00"]
+    assert billing.run(DAILY) == []
+    close_stores(local.db)
+    clock.set(at("02-11 00:00"))
+    assert billing.run(monthly) == ["02-10 05:00"]
+
+
 class Killed(BaseException):
     """Ends a worker between two of its steps."""
 
@@ -579,6 +613,23 @@ def test_run_now_adds_one_tick_and_leaves_the_pending_one(rig: Harness, clock: F
     assert billing.ticks[2].effect_id("invoice") == pending.effect_id("invoice")
     assert billing.has_distinct_effects()
     assert billing.store.verify().ok
+
+
+@pytest.mark.parametrize("is_scavenged", [False, True])
+def test_many_runs_on_request_do_not_hide_the_previous_tick(
+    local: Harness, clock: FrozenClock, *, is_scavenged: bool
+) -> None:
+    billing = Billing(local, DAILY)
+    clock.set(at("01-11 12:00"))
+    assert billing.run(DAILY) == ["01-10 03:00", "01-11 03:00"]
+    for _ in range(12):
+        billing.run_now()
+        billing.run(DAILY)
+    if is_scavenged:
+        billing.store.scavenge()
+    close_stores(local.db)
+    clock.set(at("02-12 00:00"))
+    assert billing.run("0 3 11 * *") == ["02-11 03:00"]
 
 
 def test_run_now_reaches_a_running_worker(rig: Harness) -> None:

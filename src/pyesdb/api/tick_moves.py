@@ -11,7 +11,7 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import SCHEDULE_PREFIX
 from pyesdb.model.selectors import Clause, Selector
 from pyesdb.model.subscriptions import ScheduleState
-from pyesdb.model.ticks import EXTRA, IN_UTC, REGULAR, ScheduledTick, decode_tick
+from pyesdb.model.ticks import EXTRA, IN_UTC, REGULAR, ScheduledTick, decode_last_run, decode_tick
 from pyesdb.runtime.concurrency.blocking import result_of
 
 _EARLIER_EVENTS = 20
@@ -73,7 +73,7 @@ class TickMoves:
             created = (await result_of(store.info())).created
             beginning = max(self._after, min(created, beginning))
         for previous in await self.read_earlier(backend, event):
-            if not beginning < previous.due < tick.due:
+            if previous.due <= beginning:
                 continue
             if previous.kind == REGULAR and self.find_in_period(tick):
                 # After a move to the east, the next day may begin before the previous tick.
@@ -84,11 +84,26 @@ class TickMoves:
     async def read_earlier(
         self, backend: EitherBackend, event: RecordedEvent
     ) -> list[ScheduledTick]:
-        """Return the regular ticks before an event, the newest first."""
+        """Return the regular ticks that precede an event and its time, the newest first.
+
+        Runs on request may have displaced these ticks, so the times that they record follow.
+        """
         select = _select(self.streams)
         query = q.ReadAll(0, event.position, select, _EARLIER_EVENTS, backwards=True, system=True)
         events = (await result_of(backend.ask(query))).events
-        return [decode_tick(each.data, each.type) for each in events if each.type != EXTRA]
+        due = decode_tick(event.data).due
+        ticks: list[ScheduledTick] = []
+        displaced: list[ScheduledTick] = []
+        for each in events:
+            tick = decode_tick(each.data, each.type)
+            last_run = decode_last_run(each.id.bytes, each.type)
+            if last_run and tick.kind == EXTRA:
+                displaced.append(ScheduledTick(last_run, "", IN_UTC))
+            elif last_run and tick.due > due:  # it was replaced, and that run may have been moved
+                ticks.append(ScheduledTick(last_run, "", IN_UTC))
+            elif tick.kind != EXTRA:
+                ticks.append(tick)
+        return [tick for tick in ticks + displaced if tick.due < due]
 
     def has_moved(self, state: ScheduleState) -> bool:
         """Whether a store's next time is no due time of this declaration."""

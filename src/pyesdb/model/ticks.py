@@ -43,7 +43,8 @@ class ScheduledTick(msgspec.Struct, frozen=True):
     kind: str = REGULAR
     """The event's type."""
     last_run: datetime | None = None
-    """The `Tick.due` of the run that appends it. The data has no room, so the event's id has it."""
+    """The `Tick.due` of the run that appends it. The data has no room, so the event's id has it.
+    An extra tick has the previous regular tick's time, because a scavenge may free that tick."""
 
 
 def to_series(name: str) -> str:
@@ -89,7 +90,7 @@ def decode_tick(data: bytes, kind: str = REGULAR) -> ScheduledTick:
 def decode_last_run(event_id: bytes, kind: str) -> datetime | None:
     """Return an event's `last_run`. A tick of 0.7.0 has none."""
     last_run_ms = int.from_bytes(event_id[:6])
-    return to_datetime(last_run_ms * 1000) if last_run_ms and kind == REGULAR else None
+    return to_datetime(last_run_ms * 1000) if last_run_ms and kind != IN_UTC else None
 
 
 def check_tick(command: c.AppendEvents, part: c.StreamAppend) -> None:
