@@ -2,15 +2,19 @@
 
 import asyncio
 import shutil
+from base64 import b64decode
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import apsw
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.api.operation_warnings import collect_warnings
+from pyesdb.engine.sqlite.statements import statement
 from pyesdb.operations import back_up, backups, backups_in
 from pyesdb.operations.backup_schedule import BackupSchedule
 from pyesdb.operations.directory_restore import DirectorySource
@@ -279,10 +283,13 @@ def test_the_records_leave_with_their_backup(shop: Any, folder: Path) -> None:
     assert restore(folder) == UNCHANGED - {"ada", "email"}
 
 
-def test_damaged_records_fail_the_restore_of_their_store(shop: Any, folder: Path) -> None:
+@pytest.mark.parametrize("damage", ["changed", "cut", "empty"])
+def test_damaged_records_fail_the_restore_of_their_store(
+    shop: Any, folder: Path, damage: str
+) -> None:
     erase_person(shop)
     [(path, content)] = read_files(folder, "*.later").items()
-    path.write_bytes(content.replace(b"anonymous", b"Anonymous"))
+    path.write_bytes({"changed": content.swapcase(), "cut": content[:-9], "empty": b""}[damage])
     with pyesdb.open(":memory:") as db:
         source = DirectorySource(db, folder, None)
         restore_all(db, source)
@@ -297,8 +304,10 @@ def test_the_records_of_an_encrypted_store_are_encrypted(folder: Path, data_dir:
         fill(db)
         back_up(db, folder)
         erase_person(db)
+        db.store("acme").tombstone_stream("invoices")
     [content] = read_files(folder, "*.later").values()
-    assert b"anonymous" not in content
+    lines = [b64decode(line) for line in content[20:].splitlines()]
+    assert [b"records" in line for line in lines] == [False, False]
     assert restore(folder, config=config) == {"acme"}
 
 
@@ -315,3 +324,58 @@ def test_each_process_of_a_server_updates_the_directory(folder: Path, tmp_path: 
             assert restore(folder, store_id) == {"ada", "email"}
             erase_person(db, store_id)
             assert restore(folder, store_id) == set()
+
+
+def test_an_undone_tombstone_is_not_repeated(shop: Any, folder: Path) -> None:
+    shop.store("acme").tombstone_stream("ada")
+    shop.restore_backup(backups_in(folder, "acme")[-1], replace=True, undo_erasures=["ada"])
+    assert restore(folder) == UNCHANGED
+
+
+def test_a_tombstone_costs_the_same_after_many_others(
+    shop: Any, folder: Path, data_dir: Path
+) -> None:
+    store = shop.store("acme")
+    for number in range(12):
+        store.append(f"s{number}", NewEvent("E"))
+        store.tombstone_stream(f"s{number}")
+    restart(shop, data_dir)
+    [(path, before)] = read_files(folder, "*.later").items()
+    inode = path.stat().st_ino
+    shop.store("acme").tombstone_stream("ada")
+    after = path.read_bytes()
+    assert (path.stat().st_ino, after[20 : len(before)]) == (inode, before[20:])
+    assert len(after) - len(before) < 250
+    assert restore(folder) == UNCHANGED - {"ada"}
+    with closing(apsw.Connection(str(data_dir / "stores" / "acme" / "store.db"))) as connection:
+        for name in "erasures_after", "unremoved_erasures":
+            plan = connection.execute("EXPLAIN QUERY PLAN " + statement(name), (0,)).fetchall()
+            assert "erasure_by_time (time>?)" in str(plan)
+
+
+@pytest.mark.parametrize("written", [0.5, 1])
+def test_a_crash_before_the_header_is_written_loses_nothing(
+    shop: Any, folder: Path, data_dir: Path, written: float
+) -> None:
+    redact(shop)
+    [(path, before)] = read_files(folder, "*.later").items()
+    shop.store("acme").tombstone_stream("ada")
+    line = path.read_bytes()[len(before) :]
+    path.write_bytes(before + line[: int(len(line) * written)])
+    assert restore(folder) == UNCHANGED - {"email"}
+    restart(shop, data_dir)
+    operations.remove_token(shop, "former")
+    assert restore(folder) == {"acme", "operator"}
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+@pytest.mark.parametrize("undo", [False, True])
+def test_a_single_file_gets_its_later_erasures(
+    shop: Any, folder: Path, tmp_path: Path, is_remote: bool, undo: bool
+) -> None:
+    erase_person(shop)
+    [path] = backups_in(folder, "acme")
+    with pyesdb.open(tmp_path / "new") as new, serving(new, local="own") as server:
+        with pyesdb.open(server.url("own")) as remote:
+            (remote if is_remote else new).restore_backup(path, undo_erasures=undo)
+        assert list_facts(new) == ({"acme", "ada", "email"} if undo else {"acme"})

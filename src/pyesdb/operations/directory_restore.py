@@ -10,17 +10,14 @@ from msgspec import structs
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
-from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.engine.node.backups import backup_files, catalog_record
-from pyesdb.engine.node.backups.backup_files import LATER, backups_in, list_ids, try_read_manifest
+from pyesdb.engine.node.backups.backup_files import backups_in, list_ids, try_read_manifest
 from pyesdb.engine.node.backups.catalog_record import CatalogRecord
 from pyesdb.engine.node.backups.erased_backups import is_erased
-from pyesdb.engine.node.backups.restore import open_scratch
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.node.staging import find_new_key
-from pyesdb.engine.sqlite import backup, backup_format, cipher
+from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
-from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.calls.administration import PlanReplacement
 from pyesdb.model.continuous_backup import PlannedStore, RestoredStore, Undo
 from pyesdb.model.durations import to_datetime
@@ -56,13 +53,6 @@ def _plan(path: Path, target: str, keys: Keyring | None) -> PlannedStore:
     if keys is not None:
         find_new_key(keys, target, manifest.store_id, is_encrypted=manifest.key is not None)
     return PlannedStore(target, datetime.fromisoformat(manifest.created), path.stat().st_size)
-
-
-def _copy_with_erasures(path: Path, sealed: bytes, target: Path) -> None:
-    """The records travel in the manifest, because only the restoring node may have their key."""
-    manifest = structs.replace(read_manifest(path), later_erasures=bytearray(sealed))
-    backup.run_steps(backup_format.extract(path, manifest, target), None)
-    backup_format.append_manifest(target, manifest, backup_format.FileDigest(target), sync=False)
 
 
 class DirectorySource:
@@ -104,15 +94,7 @@ class DirectorySource:
         self, store_id: str, on_progress: OnProgress | None
     ) -> Generator[tuple[Path, RestoredStore]]:
         """See `Source`. A renamed folder does not change the store's id."""
-        restored = RestoredStore(self.describe(store_id).store_id, None)
-        path = self._paths[store_id]
-        if not (later := path.with_name(path.name + LATER)).exists():
-            yield path, restored
-            return
-        node = self._backend.node if isinstance(self._backend, EmbeddedDatabase) else None
-        with map_errors(later), open_scratch(node) as folder:
-            _copy_with_erasures(path, later.read_bytes(), folder / path.name)
-            yield folder / path.name, restored
+        yield self._paths[store_id], RestoredStore(self.describe(store_id).store_id, None)
 
     def record_start(self) -> None:
         """See `Source`. Only a bucket is recorded, because a purge only marks backup files."""

@@ -199,7 +199,7 @@ def records_of_erasures(db: pyesdb.Database, store_id: str) -> dict[str, Any]:
     def read(reader: Reader) -> dict[str, Any]:
         times = erasures.read_times(reader.all)
         return {
-            "rows": to_builtins(reader.all("erasures_after", 0)),
+            "rows": to_builtins(sorted(reader.all("erasures_after", 0))),
             "last time": erasures.read_last_time(reader.all),
             "erased events": erasures.count_erased_events(reader.all),
             "types": {digest.hex(): to_builtins(times[digest]) for digest in times},

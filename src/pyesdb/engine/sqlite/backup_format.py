@@ -29,6 +29,7 @@ from pyesdb.platform.files import CREATE_NEW, flush
 VERSION = 2
 """The version that new backups get. Backups of version 1 have the same layout, and are read too."""
 MAGIC = b"\x00PyESDB\n"
+LATER = ".later"
 _TRAILER = Layout(">8sIQ32s")
 _NUMBERS = Layout(">IQ")
 _CHUNK = 1 << 20
@@ -80,7 +81,7 @@ class Manifest(msgspec.Struct, frozen=True):
     erased_at: int = 0
     """The time (us) of the store's newest record of an erasure; 0 before release 0.8.0."""
     later_erasures: bytearray | msgspec.UnsetType = msgspec.UNSET
-    """Only during a restore from a directory: the result of `later_erasures.seal`."""
+    """Only during a restore: the content of the backup's file `*.later`."""
 
 
 class FileDigest:
@@ -117,14 +118,28 @@ def append_manifest(
 
     `digest` covers the store's file before the call, and the whole backup afterwards.
     """
-    encoded = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
-    trailer = _TRAILER.pack(MAGIC, VERSION, len(encoded), _trailer_hash(VERSION, encoded))
-    digest.add(encoded + trailer)
+    tail = encode_tail(manifest)
+    digest.add(tail)
     with map_errors(path), path.open("ab") as file:
-        file.write(encoded + trailer)
+        file.write(tail)
         if sync:
             file.flush()
             flush(file.fileno())
+
+
+def encode_tail(manifest: Manifest) -> bytes:
+    """Return the manifest and the trailer of a backup."""
+    encoded = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
+    return encoded + _TRAILER.pack(MAGIC, VERSION, len(encoded), _trailer_hash(VERSION, encoded))
+
+
+def read_for_restore(path: Path) -> Manifest:
+    """Like `read_manifest`, and include the erasures that lie beside the backup."""
+    manifest = read_manifest(path)
+    if not (later := path.with_name(path.name + LATER)).exists():
+        return manifest
+    with map_errors(later):
+        return msgspec.structs.replace(manifest, later_erasures=bytearray(later.read_bytes()))
 
 
 def _trailer_hash(version: int, manifest: bytes) -> bytes:

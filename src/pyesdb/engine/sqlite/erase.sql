@@ -1,11 +1,11 @@
 -- Repeat later erasures in a draft that no other process uses (store.offline.draft_erasure).
--- These statements may scan whole tables, because they run once per restore or erasure.
+-- The first two statements run after each tombstone. The others may scan whole tables.
 
 -- name: erasures_after
 SELECT * FROM erasure WHERE time > ?;
 
 -- name: unremoved_erasures
-SELECT kind, number, created FROM erasure e WHERE kind IN (1, 2) AND time > ?
+SELECT kind, number, created FROM erasure e WHERE +kind IN (1, 2) AND time > ?
     AND created = (SELECT created FROM stream WHERE id = e.number)
     AND EXISTS (SELECT 1 FROM by_stream WHERE stream = e.number AND version <= e.last);
 

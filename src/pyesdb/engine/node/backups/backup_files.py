@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from os import PathLike
 from pathlib import Path
 
-from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
+from pyesdb.engine.sqlite.backup_format import LATER, Manifest, read_manifest
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import InvalidStoreId, PyesdbError
 from pyesdb.model.names import check_store_id
@@ -22,7 +22,6 @@ from pyesdb.runtime.telemetry.clock import now_us
 
 SUFFIX = ".pyesdb"
 STALE = ".stale"
-LATER = ".later"
 _TIME = "%Y%m%dT%H%M%S%fZ"
 _STAMP = re.compile(r"[0-9]{8}T[0-9]{12}Z")
 _SAME_TIME_US = 1000

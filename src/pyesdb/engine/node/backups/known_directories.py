@@ -8,21 +8,20 @@ import os
 import time
 from functools import partial
 from hashlib import sha256
-from itertools import takewhile
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from pyesdb.engine.node import erasure_audit as audit
 from pyesdb.engine.node.backups import catalog_record, erased_backups, later_erasures
-from pyesdb.engine.node.backups.backup_files import LATER, backups_in, try_read_manifest
+from pyesdb.engine.node.backups.backup_files import backups_in, try_read_manifest
 from pyesdb.engine.node.backups.catalog_summary import summarize
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog.streams import read_events
 from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite import cipher
-from pyesdb.engine.sqlite.backup_format import Manifest
+from pyesdb.engine.sqlite.backup_format import LATER, Manifest
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import NotFound, PyesdbError
 
@@ -72,14 +71,16 @@ def _update_directory(node: Node, directory: Path) -> None:
     key = directory, status.st_dev, status.st_ino  # another disk may have been mounted there
     position = node.backup_positions.get(key, 0)
     head = node.catalog.count()[1]
-    events = takewhile(lambda event: event.position > position, read_events(node.system, "$all"))
-    changes = {(event.type, event.stream) for event in events}
+    changes = {(event.type, event.stream) for event in read_events(node.system, "$all", position)}
     if any(kind == c.ERASED for kind, _ in changes):
         erased_backups.mark(directory, node.database, node.catalog.purged_by_id())
+    ids = {stream.removeprefix(ACTION_PREFIX) for kind, stream in changes if kind in _ERASURES}
+    if position:  # a restore may have undone an erasure that an earlier update has written
+        ids |= {stream.removeprefix(c.PREFIX) for kind, stream in changes if kind == c.READY}
     errors: list[Exception] = []
-    for stream in {stream for kind, stream in changes if kind in _ERASURES}:
+    for store_id in ids:
         try:
-            update_store(node, directory, stream.removeprefix(ACTION_PREFIX))
+            update_store(node, directory, store_id)
         except (PyesdbError, OSError) as error:  # a damaged store must not stop the others
             errors.append(error)
     if errors:
@@ -120,6 +121,5 @@ def update_store(node: Node, directory: Path, store_id: str) -> None:
 def _write_erasures(node: Node, record: c.Record, path: Path, manifest: Manifest) -> None:
     keys = node.keys.of(record.store_id, manifest.store_id)
     key = manifest.key and cipher.key_for(manifest.key, keys, path)
-    later = later_erasures.read_store(node, record, after=manifest.erased_at)
-    sealed = later_erasures.seal(manifest, key, later)
-    catalog_record.write_whole(path.with_name(path.name + LATER), sealed)
+    read = partial(later_erasures.read_store, node, record)
+    later_erasures.save(path.with_name(path.name + LATER), manifest, key, read)

@@ -7,13 +7,15 @@ or the target's id. Other copies do not count, because a test copy may have been
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
-from hashlib import sha256
 from pathlib import Path
+from struct import Struct
+from zlib import crc32
 
 import msgspec
 
 from pyesdb.engine.log.encoding import EntryCipher
 from pyesdb.engine.node import reconcile, staging
+from pyesdb.engine.node.backups.catalog_record import write_whole
 from pyesdb.engine.node.backups.set_back import read_live
 from pyesdb.engine.node.catalog import ancestors
 from pyesdb.engine.node.catalog import catalog as c
@@ -32,11 +34,13 @@ from pyesdb.model.durations import LAST_US, to_datetime
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import ConflictError, Corrupt, PyesdbError
 from pyesdb.model.keys import Key
+from pyesdb.platform.files import flush
 from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 _ATTACHED = "later_erasures"
 """The `meta` key under which a file that was rebuilt from a bucket carries the bucket's records."""
-_HASH_BYTES = 32
+_HEADER = Struct(">qqI")
+"""A file `*.later` begins with its valid size, its `known`, and the checksum of its lines."""
 
 
 def attach(path: Path, keys: Keys, later: Erasures) -> None:
@@ -59,27 +63,55 @@ def detach(path: Path, keys: Keys) -> Erasures:
         raise Corrupt("The backup's records of erasures are damaged. Use another backup.") from None
 
 
-def seal(manifest: Manifest, key: Key | None, later: Erasures) -> bytes:
-    """Encode records for one backup, with its key and a checksum."""
+def save(path: Path, manifest: Manifest, key: Key | None, read: Callable[[int], Erasures]) -> None:
+    """Update a backup's file `*.later`. `read` returns the records after a time.
+
+    Tombstones are appended, because they may come in thousands. Other erasures rewrite the file,
+    because they also blank the values of earlier records.
+    """
+    with suppress(FileNotFoundError), path.open("r+b") as file:
+        size, known, checksum = _HEADER.unpack(file.read(_HEADER.size).ljust(_HEADER.size))
+        if _HEADER.size < size <= path.stat().st_size:
+            if not (new := read(known)).records:
+                return
+            if all(record.is_tombstone for record in new.records):
+                line = _encode_line(new, key)
+                header = _HEADER.pack(size + len(line), new.known, crc32(line, checksum))
+                for offset, content in (size, line), (0, header):  # the header commits the line
+                    file.seek(offset)
+                    file.write(content)
+                    file.flush()
+                    flush(file.fileno())
+                return
+    later = read(manifest.erased_at)
+    line = _encode_line(later, key)
+    checksum = crc32(manifest.sha256.encode() + line)
+    write_whole(path, _HEADER.pack(_HEADER.size + len(line), later.known, checksum) + line)
+
+
+def _encode_line(later: Erasures, key: Key | None) -> bytes:
     body = msgspec.msgpack.encode(later)
     if key is not None:
         body = EntryCipher(key).encrypt(_ATTACHED.encode(), body)
-    return sha256(manifest.sha256.encode() + body).digest() + body
+    return msgspec.json.encode(body) + b"\n"
 
 
 def unseal(manifest: Manifest, key: Key | None) -> Erasures:
-    """Return the records that a restore from a directory has put into a manifest."""
+    """Return the records of the file `*.later` that a restore has put into a manifest."""
+    later = Erasures()
     if manifest.later_erasures is msgspec.UNSET:
-        return Erasures()
-    body = bytes(manifest.later_erasures[_HASH_BYTES:])
+        return later
+    size, _, checksum = _HEADER.unpack_from(manifest.later_erasures.ljust(_HEADER.size))
+    lines = manifest.later_erasures[_HEADER.size : size]
     with suppress(msgspec.MsgspecError, Corrupt):
-        if manifest.later_erasures.startswith(sha256(manifest.sha256.encode() + body).digest()):
-            if key is not None:
-                body = EntryCipher(key).decrypt(_ATTACHED.encode(), body)
-            return msgspec.msgpack.decode(body, type=Erasures)
+        if checksum == crc32(manifest.sha256.encode() + lines):
+            for line in msgspec.json.Decoder(bytes).decode_lines(lines):
+                body = EntryCipher(key).decrypt(_ATTACHED.encode(), line) if key else line
+                later.add(msgspec.msgpack.decode(body, type=Erasures))
+            return later
     raise Corrupt(
         f"The *.later file with the erasures of store {manifest.store_id!r} is damaged, so the "
-        "store was not restored. Stop the workers, restore its backup file alone, and erase again."
+        "store was not restored. Stop the workers, move that file away, restore, and erase again."
     )
 
 

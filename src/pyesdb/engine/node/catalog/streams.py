@@ -11,9 +11,11 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.selectors import select
 
 
-def read_events(system: StoreRuntime, stream: str) -> Iterator[RecordedEvent]:
-    """Yield the events of a stream, the newest first."""
-    read = AllRead(system, q.ReadAll(select=select.stream(stream), backwards=True, system=True))
+def read_events(system: StoreRuntime, stream: str, after: int = 0) -> Iterator[RecordedEvent]:
+    """Yield the events of a stream after a position, the newest first."""
+    read = AllRead(
+        system, q.ReadAll(after, select=select.stream(stream), backwards=True, system=True)
+    )
     events = read.open()
     while events:
         yield from events
