@@ -92,8 +92,14 @@ def test_a_first_attempt_suggests_the_options_that_work(
     content = FORMS[form](rows(*range(1, 7)))
     with pytest.raises(InvalidExport, match="Call import_tenants") as raised:
         import_events(database.store(), io.BytesIO(content))
-    assert raised.value.options == OPTIONS | {"metadata_columns": ["id"]}
-    result = import_tenants(database, io.BytesIO(content), keep_created=True, **OPTIONS)
+    spell = (lambda name: name.title().replace("_", " ")) if form == "headings" else str
+    options: dict[str, Any] = OPTIONS | {
+        "store_by": spell("tenant_id"),
+        "columns": {field: spell(name) for field, name in OPTIONS["columns"].items()},
+        "ignore_columns": [spell("published")],
+    }
+    assert raised.value.options == options | {"metadata_columns": [spell("id")]}
+    result = import_tenants(database, io.BytesIO(content), keep_created=True, **options)
     assert [(s.store_id, s.tenant, s.events) for s in result.stores] == [
         ("tenant-a", "a", 3),
         ("tenant-b", "b", 3),

@@ -65,7 +65,8 @@ def find_header(lines: InputLines, first: bytes, is_known: Callable[[list[str]],
                 continue
             for name, count in Counter(map(normalise_name, names)).items():
                 if name and count > 1:
-                    raise lines.invalid(f"two columns are called {name!r:.60}")
+                    spelling = next(field for field in fields if normalise_name(field) == name)
+                    raise lines.invalid(f"two columns are called {spelling!r:.60}")
             return Header(names, delimiter, text, lines.number, [*map(str.strip, fields)])
         if lines.number == _HEADER_SEARCH_LINES:
             break

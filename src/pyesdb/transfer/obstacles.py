@@ -54,8 +54,9 @@ def is_table_of_events(names: Collection[str], layout: Layout) -> bool:
     if present == {"type", "data"}:
         return True
     named = map(normalise_name, layout.named_columns)
-    main_fields = [{field, *_USUAL_NAMES[field].split()} for field in ("stream", "type", "data")]
-    is_usual = sum(not present.isdisjoint(usual) for usual in main_fields) > 1
+    fields = {field for field, usual in _USUAL_NAMES.items() if present & {field, *usual.split()}}
+    has_type_and_time = "type" in fields and not fields.isdisjoint(TIME_FIELDS)
+    is_usual = has_type_and_time or len(fields & {"stream", "type", "data"}) > 1
     return len(present) > 2 and (is_usual or not present.isdisjoint(named))
 
 
@@ -74,6 +75,7 @@ class Obstacles:
         self._requested, self._rows = layout, rows
         names = layout.add_paths(names)
         self._names = [name for name in dict.fromkeys(map(normalise_name, names)) if name]
+        self._spellings = {normalise_name(name): name for name in reversed(names)}
         if not set(map(normalise_name, layout.named_columns)) <= {*self._names, NO_COLUMN}:
             return  # an option is mistyped, so added options would not help
         is_own_table = self._is_own_table()
@@ -90,6 +92,10 @@ class Obstacles:
     def layout(self) -> Layout:
         """The layout with the suggested options."""
         return self._requested.extend(self.options)
+
+    def _spell(self, name: str) -> str:
+        """Return a normalised name as the file has it."""
+        return self._spellings.get(name, name)
 
     def _is_own_table(self) -> bool:
         """A table may have borrowed another store's names, but not its kinds of values."""
@@ -108,7 +114,8 @@ class Obstacles:
                 self.texts.append("The tenants need a prefix to become store ids.")
                 self.options["prefix"] = _PREFIX
         elif is_own_table and not requested.store_by:
-            for name in sorted(set(requested.to_fields(self._names)).intersection(TENANT_FIELDS)):
+            tenant_fields = set(requested.to_fields(self._names)).intersection(TENANT_FIELDS)
+            for name in map(self._spell, sorted(tenant_fields)):
                 self.texts.append(f"The column {name!r} probably divides the table into tenants.")
                 self.options |= {"store_by": name, "prefix": _PREFIX}
 
@@ -121,7 +128,7 @@ class Obstacles:
             columns["stream"] = NO_COLUMN
         self._explain_missing_fields(columns)
         sources = layout.columns | columns
-        options: dict[str, Any] = {f: name for f, name in columns.items() if name != f}
+        options: dict[str, Any] = {f: self._spell(name) for f, name in columns.items() if name != f}
         needs_options = bool(options or free or self.options)
         if needs_options and columns.get("data") == "data" and self._has_json_as_text("data"):
             options["data"] = "data"
@@ -131,9 +138,10 @@ class Obstacles:
         if guesses := [f"{name!r} is `{field}`" for field, name in known.items()]:
             self.texts.append(f"The columns must be named. Probably {', '.join(guesses)}.")
         if kind := self._find_kind_of_stream(sources["stream"], free):
-            self.texts.append(f"Two kinds of {kind!r} may share an id, so both name the stream.")
-            options["stream"] = [kind, sources["stream"]]
             free.remove(kind)
+            kind = self._spell(kind)
+            self.texts.append(f"Two kinds of {kind!r} may share an id, so both name the stream.")
+            options["stream"] = [kind, self._spell(sources["stream"])]
         if options:
             self.options["columns"] = options
         self._place_other_columns(free, sources)
@@ -212,14 +220,14 @@ class Obstacles:
             "The import leaves out {}, because an outbox's flag changes between two dumps.",
         )
         numbers = [sources[field] for field in ("version", "position") if field in sources]
-        if self.options and (numbers := [repr(name) for name in numbers if name not in ids]):
+        if self.options and (numbers := [repr(self._spell(n)) for n in numbers if n not in ids]):
             self.texts.append(
                 f"The store has its own numbers, so {' and '.join(numbers)} can only confirm the "
                 "order."
             )
 
     def _suggest_list(self, option: str, names: list[str], text: str) -> None:
-        if names:
+        if names := [*map(self._spell, names)]:
             self.texts.append(text.format(", ".join(map(repr, names))[:500]))
             self.options[option] = names
 
@@ -265,11 +273,12 @@ class Obstacles:
             if set(layout.to_fields([name])).isdisjoint(TIME_FIELDS):
                 continue
             values = [row.value(name) for row in self._rows]
+            column = self._spell(name)
             if not layout.date_order and (order := _find_date_order(values)):
-                self.texts.append(f"The dates in {name!r} can only have the order {order}.")
+                self.texts.append(f"The dates in {column!r} can only have the order {order}.")
                 self.options["date_order"] = order
             if not layout.time_zone and any(map(_lacks_zone, values)):
-                self.texts.append(f"The times in {name!r} have no zone. Check that it is UTC.")
+                self.texts.append(f"The times in {column!r} have no zone. Check that it is UTC.")
                 self.options["time_zone"] = "UTC"
 
 

@@ -5,6 +5,7 @@ from contextlib import closing, suppress
 
 import msgspec
 
+from pyesdb.model.error_text import to_message
 from pyesdb.transfer.cells import COLUMNS_MAX, ROW_ERRORS, Cells, Item, Read, get_no_id
 from pyesdb.transfer.errors import InvalidExport
 from pyesdb.transfer.export_format import LINE_BYTES_MAX, decode_fields
@@ -92,6 +93,9 @@ class Sample:
             texts.append(to_null_choice(obstacles.layout))
         if options:
             problems = self._try_layout(obstacles.layout, build_reader)
+            if any(to_message(problem).get("ignore_column") for problem in problems):
+                ignored = obstacles.options.get("ignore_columns", [])
+                options["ignore_columns"] = [*ignored, obstacles.layout.column_of("version")]
             error.suggest(texts + obstacles.texts + problems, options)
 
     def _try_layout(self, layout: Layout, build_reader: Callable[[Layout], Read]) -> list[str]:
@@ -104,5 +108,6 @@ class Sample:
                     order.add(read(raw, get_no_id), line)
                 except ROW_ERRORS as error:
                     kind = str(error)[:8]
-                    problems.setdefault(kind, f"Correct line {line}: {str(error).rstrip('.')}.")
+                    text = f"Correct line {line}: " + to_message(error)
+                    problems.setdefault(kind, text if text.endswith(".") else text + ".")
         return list(problems.values())[:5]
