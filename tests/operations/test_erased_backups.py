@@ -18,6 +18,7 @@ from pyesdb.operations.backup_schedule import BackupSchedule
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
 from tests.support.restarted import UsedDirectories, restart
+from tests.support.server.tools import serving
 
 
 @pytest.fixture
@@ -61,7 +62,7 @@ def test_a_restore_of_all_stores_names_the_erased_store_that_it_skips(
     new = "--data", str(tmp_path / "new")
     answer = run_here("store", "restore", "--from", str(folder), *new)
     assert (answer.code, [line.split()[0] for line in answer.lines]) == (0, ["default"])
-    remedy = answer.err.partition("restore its file: pyesdb ")[2].split()
+    remedy = answer.err.partition("restore its file: pyesdb ")[2].splitlines()[0].split()
     assert run_here(*remedy, *new).out.startswith("acme is running: 1 event")
 
 
@@ -217,3 +218,70 @@ def test_a_server_deletes_one_backup_of_an_erased_store_per_interval(
     for left in 1, 0:
         clock.move(seconds=3600)
         assert check() == left
+
+
+def restore_everything(folder: Path, data: Path) -> set[str]:
+    assert run_here("store", "restore", "--from", str(folder), "--data", str(data)).code == 0
+    with pyesdb.open(data, durability="os") as db:
+        return set(db.list_stores())
+
+
+@pytest.mark.parametrize("purge", [True, False])
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_a_store_that_is_removed_between_a_recovery_and_the_first_run_stays_out(
+    shop: Any, folder: Path, tmp_path: Path, purge: bool, is_remote: bool
+) -> None:
+    shop.create_store("other")
+    rounds(shop, folder, 2)
+    former = backups_in(folder, "acme")
+    assert "acme" in restore_everything(folder, tmp_path / "new")
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        db.remove_store("acme", purge=purge)
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        if is_remote:
+            with serving(db, local="own") as server, pyesdb.open(server.url("own")) as remote:
+                rounds(remote, folder, 3)
+        else:
+            rounds(db, folder, 3)
+        assert restore_everything(folder, tmp_path / "second") == {"default", "other"}
+        assert backups_in(folder, "acme") == former
+        assert len(list((folder / "acme").glob("*.erased"))) == 1
+        if not purge:
+            db.recover_store("acme")
+            rounds(db, folder, 1)
+            assert "acme" in restore_everything(folder, tmp_path / "third")
+
+
+@pytest.mark.parametrize("case", ["not selected", "damaged", "copy", "same id", "still in use"])
+def test_a_recovery_that_lacks_a_store_does_not_hide_its_backups(
+    shop: Any, folder: Path, tmp_path: Path, case: str
+) -> None:
+    rounds(shop, folder, 1)
+    [former] = backups_in(folder, "acme")
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        if case == "damaged":
+            (damaged := tmp_path / "damaged").write_bytes(b"x" + former.read_bytes()[1:])
+            with pytest.raises(pyesdb.Corrupt):
+                db.restore_backup(damaged)
+        elif case == "copy":
+            db.remove_store(db.restore_backup(former, as_="copy").id, purge=True)
+        elif case == "same id":
+            db.remove_store(db.create_store("acme").id, purge=True)
+        elif case == "still in use":
+            db.remove_store(db.restore_backup(former).id, purge=True)
+            rounds(shop, folder, 1)
+        rounds(db, folder, 3)
+    assert "acme" in restore_everything(folder, tmp_path / "second")
+
+
+def test_a_restore_asks_for_a_run_and_writes_nothing_into_the_directory(
+    shop: Any, folder: Path, tmp_path: Path
+) -> None:
+    rounds(shop, folder, 1)
+    before = sorted(folder.rglob("*"))
+    command = "store", "restore", "--from", str(folder), "--data", str(tmp_path / "new")
+    assert "back up" not in run_here(*command, "--dry-run").err
+    assert "back up this database now" in " ".join(run_here(*command).err.split())
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        db.remove_store("acme", purge=True)
+    assert sorted(folder.rglob("*")) == before

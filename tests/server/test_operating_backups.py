@@ -115,4 +115,6 @@ def test_a_damaged_backup_hides_no_other(tmp_path: Path) -> None:
         "store", "restore", "--from", str(tmp_path / "b"), "--data", str(tmp_path / "n")
     )
     assert [line.split()[0] for line in answer.lines] == ["b", "default"]
-    assert (answer.code, len(answer.err.splitlines())) == (9, 1), answer
+    error, reminder = answer.err.splitlines()
+    assert (answer.code, error.partition(":")[0]) == (9, "Corrupt"), answer
+    assert "back up this database now" in reminder

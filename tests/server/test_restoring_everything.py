@@ -109,7 +109,8 @@ def test_with_json_only_stores_are_printed_to_stdout(database: Any, folder: Path
     back_up(database, folder)
     answer = restore(folder, "--json")
     assert [document["store"] for document in answer.documents] == ["default"]
-    assert (answer.error["code"], answer.error["token"]) == ("restored", "shop")
+    token, reminder = map(json.loads, answer.err.splitlines())
+    assert (token["code"], token["token"], reminder["code"]) == ("restored", "shop", "warning")
 
 
 @pytest.mark.parametrize("had_token", [True, False])

@@ -109,7 +109,7 @@ class DirectorySource:
         path = next((path for path in reversed(backups) if not self._is_unused(path)), backups[-1])
         manifest = try_read_manifest(path)
         if is_erased(path) or (manifest is not None and self._is_erased_here(manifest)):
-            self._leave_out(path, "it was erased")
+            self._leave_out(path, "it was erased or removed")
         elif manifest is not None and self._was_removed(path, manifest):
             self._leave_out(path, "its database no longer had it at the last backup run")
         else:

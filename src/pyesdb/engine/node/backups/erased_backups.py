@@ -4,6 +4,7 @@ An erased store gets no new backups that could displace the old ones. So each ma
 
 Invariant: a backup is marked only if its manifest names this database and an incarnation that the
 catalog records as purged. The backups of a missing store, or of one removed without a purge, stay.
+A mark without a backup (`hide`) deletes nothing.
 """
 
 from collections.abc import Collection, Mapping
@@ -15,6 +16,7 @@ import msgspec
 from pyesdb.engine.node.backups.backup_files import (
     SUFFIX,
     backups_in,
+    choose_backup_name,
     delete_unused_files,
     list_files,
     list_ids,
@@ -54,6 +56,12 @@ def mark(directory: Path, database: str, erased: Mapping[str, Collection[int]]) 
             if not _to_mark_path(path).exists():
                 _to_mark_path(path).write_bytes(msgspec.json.encode(_Mark(newer_count, now_us())))
                 files.sync(path.parent)  # only the file's existence must be durable
+
+
+def hide(directory: Path, store_id: str) -> None:
+    """Make `is_erased` true for a store's present backups, but keep them. Raises OSError."""
+    _to_mark_path(directory / store_id / choose_backup_name(directory, store_id)).touch()
+    files.sync(directory / store_id)
 
 
 def _belongs_to(path: Path, database: str, incarnations: Collection[int]) -> bool:
