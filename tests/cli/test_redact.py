@@ -60,6 +60,8 @@ def test_an_export_that_lacks_the_types_prints_nothing(shell: Shell) -> None:
     shell("append", "a", "Issued", '{"id":7,"email":"ada@example.org"}')
     answer = shell(*line, code=2)
     assert (answer.out, "stream 'a'" in answer.err) == ("", True)
+    assert "--elsewhere-ok" in answer.err
+    assert len(shell(*line, "--elsewhere-ok").documents) == 1
 
 
 def test_erase_person_does_what_its_preview_showed(
@@ -78,8 +80,7 @@ def test_erase_person_does_what_its_preview_showed(
         "Stream customer-7: 1 event",
         "Positions to redact: 2",
     ]
-    assert "--elsewhere-ok" in shell("export-person", *line[1:], code=2).err
-    exported = shell("export-person", *line[1:], "--elsewhere-ok").documents
+    exported = shell("export-person", *line[1:]).documents  # it has the tag, so it is complete
     assert [event["data"]["email"] for event in exported] == ["ada", "ada"]
     shell("store", "copy", "default", "staging")
     assert "--keep-copies" in shell(*line, "--elsewhere-ok", "--dry-run", code=4).err
