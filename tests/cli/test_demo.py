@@ -304,3 +304,20 @@ def test_the_demo_prints_colours_if_forced(sample: Path, monkeypatch: pytest.Mon
     answer = run_here("demo", "--source", str(sample))
     assert answer.code == 0, answer
     assert "\x1b[" in answer.out
+
+
+def test_the_output_of_killed_loaders_is_read_to_its_end_before_it_is_closed(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, sample: Path
+) -> None:
+    """Otherwise a thread that is still reading would print a traceback."""
+    iter_progress = loaders._iter_progress
+    ends = []
+
+    def record_end(processes: list[loaders.Process]) -> Any:
+        yield from iter_progress(processes)
+        ends.append([process.stdout.closed for process in processes])
+
+    monkeypatch.setattr(loaders, "_iter_progress", record_end)
+    monkeypatch.setattr(story, "STEPS", story.STEPS[:2])
+    steps(tmp_path / "data", sample)
+    assert ends == [[False] * loaders.PARTS] * 2  # the killed load, and the resumed one

@@ -27,12 +27,11 @@ def load_until_killed(data: Path, source: Path, half: int, report: Callable[[int
     Returns how many were killed. A loader without work ends by itself.
     """
     with _run_loaders(data, source, "--hold-last") as processes:
-        for stored, idle in _iter_progress(processes):
+        for stored, idle in _iter_progress(processes):  # to the end, or the pipes close too early
             report(stored)
             if stored >= half or idle == len(processes):
                 for process in processes:
                     process.kill()
-                break
         codes = [process.wait() for process in processes]
     if KILLED not in codes or not set(codes) <= {0, KILLED}:
         raise click.ClickException(
