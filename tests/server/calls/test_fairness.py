@@ -20,6 +20,7 @@ from pyesdb.server.gateway import throttling
 from tests.support.own_thread import patch_own_thread
 from tests.support.server.overload import StoppedClock, begin_overload, stopped
 from tests.support.server.tools import Serving
+from tests.support.waiting import until
 
 __all__ = ["stopped"]
 
@@ -115,6 +116,7 @@ def test_a_write_queue_limits_each_commit_to_the_batch_size(tmp_path: Path) -> N
             store = db.store()
             await store.append("s", NewEvent("E"))
             runtime = db._backend.node.runtime("default")
+            until(lambda: runtime.queue.is_idle)  # or its leader may take the next call alone
             runtime.queue.batch_size = lambda: 100
             before = runtime.applier.newest_entry
             calls = [store.append(f"s{n}", [NewEvent("E") for _ in range(50)]) for n in range(10)]
