@@ -75,6 +75,11 @@ EXPECTED_FAILURES: list[ExpectedFailure] = [
         "DID NOT RAISE",
         "A frozen store accepts `erase_person`",
     ),
+    ExpectedFailure(
+        "test_a_store_that_is_recovered_under_another_id_is_live",
+        "StoreFrozen",
+        "Like a copy, it now starts frozen",
+    ),
     # These assume that the server's directory has the release's format.
     ExpectedFailure("test_a_killed_backup_leaves_no_valid_file", "assert '0' == '9'", None),
     ExpectedFailure("test_a_directory_of_a_newer_format_is_refused", "DID NOT RAISE", None),
