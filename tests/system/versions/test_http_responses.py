@@ -30,8 +30,17 @@ _MEASURED = re.compile(
 )
 _BACKUP_TIME = re.compile(r'(?<="time":)\d+')
 _HEADERS = "content-type", "etag", "cache-control", "allow", "www-authenticate"
-_REWORDED: set[str] = set()
+_REWORDED = {".recover_stream again.body.detail"}
 """The messages for people whose wording has changed since the release."""
+
+
+class ReleasedTour(Tour):
+    """The examples before the changelog's upgrade step that adds `with_copies`."""
+
+    def examples(self) -> dict[str, dict[str, Any]]:
+        examples = super().examples()
+        del examples["erase_person"]["json"]["with_copies"]
+        return examples
 
 
 def masked(text: str) -> str:
@@ -99,10 +108,10 @@ def summary_of(response: httpx.Response) -> dict[str, Any]:
     return {"status": response.status_code, "headers": headers, "body": body}
 
 
-def run_reference(document: Any, port: int, token: str) -> dict[str, Any]:
+def run_reference(document: Any, port: int, token: str, kind: type[Tour]) -> dict[str, Any]:
     """Request each route on a missing store, then twice on a real one, then without a token."""
     names = {each["operationId"] for path in document["paths"].values() for each in path.values()}
-    tour, missing = (Tour(name, allow_redaction=True) for name in ("tour", "missing"))
+    tour, missing = (kind(name, allow_redaction=True) for name in ("tour", "missing"))
     responses: dict[str, Any] = {}
     routes = [route for route in tour.routes() if route.name in names - {"get_openapi"}]
     assert len(routes) == len(names) - 1  # `test_http_and_mcp` compares the document
@@ -139,6 +148,7 @@ def test_documented_requests_get_the_same_responses(
         with server_of(sources(version), data) as port, http_client(port, token) as client:
             assert client.get("/openapi.json").json() == documents[version]
             manual = run_manual(page, port, token, tmp_path)
-            results.append(manual | run_reference(document, port, token))
+            kind = ReleasedTour if version == LATEST else Tour
+            results.append(manual | run_reference(document, port, token, kind))
         shutil.rmtree(data)
     assert "\n".join(differences(results[0], results[1])) == ""
