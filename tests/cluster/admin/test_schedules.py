@@ -66,7 +66,8 @@ def test_a_node_hard_links_the_backup_of_an_unchanged_store(
 
 @pytest.mark.long
 def test_an_erasure_on_another_node_reaches_the_backups(cluster: Cluster, tmp_path: Path) -> None:
-    backups, new = tmp_path / "backups", tmp_path / "new"
+    backups = tmp_path / "backups"
+    new = tmp_path / "new"
     nodes = [cluster.begin(name) for name in "abc"]
     for node in nodes:
         node.wait_until_ready()
