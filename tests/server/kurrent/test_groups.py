@@ -46,6 +46,13 @@ def test_a_group_delivers_old_and_new_events_and_remembers_acks(client: Any, nat
         assert taken(group, 1) == [(4, 1)]
 
 
+def test_the_connections_of_a_group_name_the_address_of_the_client(client: Any) -> None:
+    client.create_subscription_to_stream("g", "s")
+    with client.read_subscription_to_stream("g", "s"):
+        (connection,) = client.get_subscription_info("g", "s").connections
+    assert connection.from_ == "127.0.0.1"
+
+
 def test_the_start_may_be_the_end_or_a_later_revision(client: Any, native: Any) -> None:
     native.append("s", numbered(0, 2))
     client.create_subscription_to_stream("end", "s", from_end=True)

@@ -94,6 +94,28 @@ def test_a_subscription_to_all_gets_stored_and_new_events(
         assert take(subscription, 1, "commit_position") == [3]
 
 
+def test_a_subscription_may_start_at_a_position_without_an_event(
+    client: Any, native: pyesdb.Store
+) -> None:
+    fill(native, "a", 1)
+    fill(native, "removed", 1)
+    fill(native, "a", 1)
+    native.delete_stream("removed")
+    native.scavenge()
+    assert [event.position for event in native.read_all(hidden=True)] == [1, 3]
+    with client.subscribe_to_all(commit_position=2) as subscription:
+        assert take(subscription, 1, "commit_position") == [3]
+
+
+def test_caught_up_names_the_last_examined_position(client: Any, native: pyesdb.Store) -> None:
+    fill(native, "a", 1, "Wanted")
+    fill(native, "a", 2)
+    with client.subscribe_to_all(filter_include=["Wanted"], include_caught_up=True) as subscription:
+        wanted, caught_up = islice(subscription, 2)
+    assert type(caught_up) is kurrent.CaughtUp
+    assert (wanted.commit_position, caught_up.commit_position) == (1, 3)
+
+
 def test_a_checkpoint_of_another_database_is_refused(client: Any) -> None:
     with pytest.raises(errors.KurrentDBClientError, match=r"invalid position.*another database"):
         client.subscribe_to_all(commit_position=4711)
