@@ -14,6 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.runtime.concurrency import gil
 from pyesdb.runtime.concurrency.gil import thread_waits
 
 CALLBACK_S, CALLBACKS_MAX = 0.001, 10_000
@@ -27,10 +28,11 @@ class GilKeepingSelector(selectors.SelectSelector):
 
 
 @pytest.fixture
-def busy_runner() -> Iterator[asyncio.Runner]:
+def busy_runner(monkeypatch: pytest.MonkeyPatch) -> Iterator[asyncio.Runner]:
     """Runs a loop from which no thread can take the GIL."""
     interval = sys.getswitchinterval()
     sys.setswitchinterval(1000)
+    monkeypatch.setattr(gil, "SHORT_S", 1000)
     try:
         with asyncio.Runner(
             loop_factory=lambda: asyncio.SelectorEventLoop(GilKeepingSelector())

@@ -17,11 +17,13 @@ CODE = """
 import ctypes, gc, os, sys, threading, warnings, pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import Projection
+from pyesdb.runtime.concurrency import gil
 warnings.simplefilter("ignore")
 fork = os.fork
 if sys.argv[1] == "untold":              # by C code, as uWSGI does
     fork = ctypes.PyDLL(None).fork
     sys.setswitchinterval(1000)          # Python itself hangs in a child whose threads wait for it
+    gil.SHORT_S = 1000                   # also during calls
 counts = Projection("counts")
 counts.owns("seen", store=None)
 stay, inside = threading.Event(), threading.Event()
@@ -80,10 +82,12 @@ IN_POSTGRES = """
 import ctypes, os, sys, threading, pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import Projection
+from pyesdb.runtime.concurrency import gil
 fork = os.fork
 if sys.argv[1] == "untold":
     fork = ctypes.PyDLL(None).fork
     sys.setswitchinterval(1000)
+    gil.SHORT_S = 1000
 parents, childs = Projection("parents"), Projection("childs")
 stay, inside = threading.Event(), threading.Event()
 

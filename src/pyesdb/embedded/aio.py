@@ -23,6 +23,7 @@ from pyesdb.model.commands import AppendEvents, Command, is_erasure
 from pyesdb.model.errors import DiskFull
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.states import StreamVersion
+from pyesdb.runtime.concurrency.gil import await_promptly
 from pyesdb.runtime.concurrency.loops import BoundLoop, Cancellable, on_thread
 from pyesdb.runtime.telemetry.tracing import trace_context
 
@@ -74,14 +75,14 @@ class AsyncEmbeddedStore(LocalStore):
         if self.runtime.config.record_traceparent:
             command = self._store.attach_trace(command, trace_context())
         if command.__class__ is AppendEvents or not isinstance(command, FREEING):
-            return self.runtime.submit_async(command, limit_s, loop)
+            return await_promptly(self.runtime.submit_async, command, limit_s, loop)
         return self._submit_freeing(command, limit_s, loop)
 
     async def _submit_freeing(
         self, command: Command, limit_s: float, loop: asyncio.AbstractEventLoop
     ) -> Outcome:
         try:
-            outcome = await self.runtime.submit_async(command, limit_s, loop)
+            outcome = await await_promptly(self.runtime.submit_async, command, limit_s, loop)
         except DiskFull:
             return await self._database.run_in_pool(lambda: self._store.submit(command, limit_s))
         if is_erasure(command):
@@ -143,7 +144,7 @@ class AsyncEmbeddedDatabase:
 
     async def run_in_pool[T](self, function: Callable[[], T]) -> T:
         """Run a blocking function in the node's pool."""
-        return await self.loop.run(self._database.node.pool, function)
+        return await await_promptly(self.loop.run, self._database.node.pool, function)
 
     async def run_long[T](
         self, work: Callable[[Cancellable], T], on_progress: OnProgress | None
@@ -162,7 +163,7 @@ class AsyncEmbeddedDatabase:
     async def administer[T](self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """Run an administrative request. `on_progress` is called on another thread."""
         if not request.LONG:
-            return await self.run_in_pool(lambda: self._database.administer(request))
+            return await self.loop.run(self.node.pool, lambda: self._database.administer(request))
         return await self.run_long(partial(self._database.administer, request), on_progress)
 
     async def close_files(self, store_id: str) -> None:

@@ -186,11 +186,11 @@ def test_a_stalled_query_stops_no_other_call(
 ) -> None:
     real, entered, go_on = StoreRuntime.ask_short, threading.Event(), threading.Event()
 
-    def ask(runtime: StoreRuntime, question: Any, **options: Any) -> Any:
+    def ask(runtime: StoreRuntime, question: Any, *options: Any) -> Any:
         if threading.current_thread().name == "test-server" and not entered.is_set():
             entered.set()
             assert go_on.wait(30)
-        return real(runtime, question, **options)
+        return real(runtime, question, *options)
 
     monkeypatch.setattr(StoreRuntime, "ask_short", ask)
     with pyesdb.open(server.url(token_of(database, "lone"))) as db:

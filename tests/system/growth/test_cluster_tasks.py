@@ -82,9 +82,9 @@ def truncate(tenants: Tenants) -> None:
 
 TASKS = (
     "age", "balance logs", "clock", "compare nodes", "compare replicas", "disk", "erasure",
-    "health", "idle", "lingering", "log scrubbing", "lost logs", "members", "move logs", "overview",
-    "ready streams", "refresh", "resize", "scrubbing", "sleeping", "trash", "trash replicas",
-    "truncation", "vanished", "zones",
+    "health", "idle", "lingering", "log scrubbing", "long calls", "lost logs", "members",
+    "move logs", "overview", "ready streams", "refresh", "resize", "scrubbing", "sleeping", "trash",
+    "trash replicas", "truncation", "vanished", "zones",
 )  # fmt: skip
 """The daily passes of the two scrubbing tasks, which read everything, are their first runs."""
 SLEEPING_ROWS = [

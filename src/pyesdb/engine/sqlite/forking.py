@@ -36,6 +36,7 @@ from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.model.errors import Forked
 from pyesdb.platform.forks import leak, make_fork_mark, on_fork
 from pyesdb.runtime.concurrency.backoff import Backoff
+from pyesdb.runtime.concurrency.gil import forget_long_calls
 
 WAIT_S = 10.0
 """How long a fork waits for threads that are inside SQLite. The wait is long, because an fsync can
@@ -265,6 +266,7 @@ def _reset_in_child(reason: str, error: Forked) -> None:
         _fork_requested_at, \
         _inherited
     _is_resetting = True
+    forget_long_calls(every_call=True)
     quiet = not _refusal and all(lock.acquire(blocking=False) for lock in _locks)
     if not quiet and not _refusal:
         _refusal = f"This process cannot open a database: {reason}"

@@ -276,12 +276,12 @@ def test_an_interrupted_read_skips_nothing(
     follow = following(store._store())
     ask, calls = runtime.ask_short, iter(range(100))
 
-    def interrupted(question: Any) -> Any:
+    def interrupted(*arguments: Any) -> Any:
         count = next(calls)
-        found = ask(question) if number % 2 else None
+        found = ask(*arguments) if number % 2 else None
         if count == number // 2:
             raise KeyboardInterrupt
-        return ask(question) if found is None else found
+        return ask(*arguments) if found is None else found
 
     monkeypatch.setattr(runtime, "ask_short", interrupted)
     found: list[Any] = []
