@@ -166,6 +166,14 @@ def test_many_headers_are_refused_before_they_are_parsed(shop: Shop) -> None:
     assert not shop.site.service.callers
 
 
+def test_a_request_that_offers_http_2_keeps_its_body(shop: Shop) -> None:
+    offer = "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAMAAABk"
+    with shop.request("POST /append", *offer, "Content-Length: 3") as sent:
+        sent.sendall(b"abc")
+        assert answer(sent) == (b"0", False)
+    assert [event.json() for event in shop.store.read("s")] == [3]
+
+
 def test_pipelining_ends_the_connection(shop: Shop) -> None:
     """uvicorn reads ahead for each request, so its buffer would grow without a limit."""
     shop.site.work = lambda _: asyncio.sleep(0.001, "app")  # it reads while a request waits
