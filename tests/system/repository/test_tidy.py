@@ -120,6 +120,34 @@ def test_a_design_note_names_no_file_that_is_gone() -> None:
     assert [path for path in named if not path.exists()] == []
 
 
+RELEASE = re.compile(r"(?<![\d.])\d+\.\d+\.\d+(?!\.?\d)|\b(?:[Rr]elease|PyESDB) \d+\.\d+")
+
+
+@pytest.mark.parametrize(
+    ("text", "names_a_release"),
+    [
+        ("A worker of 0.7.0 would drop it.", True),
+        ("It was written by 0.6.0.", True),
+        ("Release 0.8 adds it.", True),
+        ("Machine version 8 stores it within 0.1 s.", False),
+        ("It listens on 127.0.0.1.", False),
+    ],
+)
+def test_the_name_of_a_release_is_recognized(text: str, names_a_release: bool) -> None:
+    assert bool(RELEASE.search(text)) == names_a_release
+
+
+def test_a_design_note_names_no_release() -> None:
+    """A note describes today's code. It may name a format, a machine version, or an older peer."""
+    notes = [*sorted(SRC.rglob("DESIGN.md")), ROOT / "docs" / "internals.md"]
+    named = [
+        (note.relative_to(ROOT).as_posix(), release)
+        for note in notes
+        for release in RELEASE.findall(note.read_text("utf-8"))
+    ]
+    assert named == []
+
+
 WALL_CLOCK = {
     ("time", "time"), ("time", "time_ns"), ("datetime", "now"), ("datetime", "utcnow"),
     ("datetime", "today"), ("date", "today"),
