@@ -79,6 +79,34 @@ def test_a_first_start_needs_seven_calls_for_each_store(
     assert calls["query"] <= 3 * STORES + 3  # each thread's first store reads its subscription
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("has_summaries", [False, True])
+def test_a_new_consumer_needs_four_calls_for_a_store_without_its_events(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, *, is_async: bool, has_summaries: bool
+) -> None:
+    create_stores(local)
+    if has_summaries:
+        close_stores(local.db)
+    calls = count_calls(monkeypatch)
+
+    def has_stored_cursors() -> bool:
+        stores = (local.db.store(f"t-{number}") for number in range(STORES))
+        return all(store.subscription_info("notes").position == 1 for store in stores)
+
+    with serving(local.db, authenticate=lambda _: Identity("test")) as server:
+        rig = Harness(local.db, server.url(), local.folder, is_async=is_async)
+        worker = consuming(rig, "Other")
+        with rig.running(worker):
+            rig.until(lambda: is_quiet(worker) and has_stored_cursors() and is_quiet(worker))
+            counts = calls.copy()
+            local.db.store("t-0").append("s", NewEvent("Other"))
+            rig.until(lambda: rig.handled)
+    assert rig.handled == [("t-0", 2)]
+    assert (counts["find"], counts["command"], counts["describe"]) == (STORES, 2 * STORES, 0)
+    assert counts["query"] <= STORES + 3  # each thread's first store reads its subscription
+
+
 def test_a_store_with_another_selector_is_refused_among_new_stores(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
