@@ -10,6 +10,7 @@ from pyesdb.engine.node import key_rotation
 from pyesdb.engine.sqlite.cipher import available, read_check, remedy
 from pyesdb.model.calls.administration import DescribeServer
 from pyesdb.model.durations import Duration, timeout_s
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.model.errors import RequestError
 from pyesdb.model.keys import new_key
 from pyesdb.model.names import check_store_id
@@ -18,8 +19,7 @@ __all__ = ["available", "is_encrypted", "new_key", "rekey_store", "remedy"]
 
 _IN_CLUSTER = (
     "A store in a cluster keeps its key. Nothing was changed. Give all nodes the new key under a "
-    "new id, copy the store to that id (`pyesdb store copy`), purge the old store with "
-    "--keep-copies, and then thaw the copy."
+    f"new id, and copy the store to that id. {SEE_ERRORS}"
 )
 
 

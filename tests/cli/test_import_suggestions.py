@@ -20,6 +20,12 @@ def refuse(folder: Path, *lines: str, options: str = "") -> tuple[str, str]:
     return " ".join(error.split()), command
 
 
+@pytest.mark.parametrize("options", ["", "--json"])
+def test_an_error_names_options_instead_of_arguments(tmp_path: Path, options: str) -> None:
+    error, _ = refuse(tmp_path, "stream,type,data,time", "s,A,{},1/2/2024 14:30Z", options=options)
+    assert ("--date-order" in error, "date_order" in error) == (True, False)
+
+
 def test_a_table_with_only_a_type_and_a_time_gets_a_command(tmp_path: Path) -> None:
     error, command = refuse(tmp_path, "id,eventType,customerId,note,createdAt", f"1,A,7,hi,{TIME}")
     assert "replace COLUMN" in error

@@ -45,7 +45,7 @@ def test_a_scavenge_of_selected_events_is_refused_until_the_decider_opts_out(
     assert own_store.state(COUNTER, VOUCHER).state == 1
     assert own_store.scavenge().events == 1
 
-    with pytest.raises(IncompleteState, match="complete=False") as caught:
+    with pytest.raises(IncompleteState, match=r"from before that scavenge\. See \S+$") as caught:
         own_store.handle(COUNTER, VOUCHER, redeem)
 
     assert (caught.value.stream, caught.value.first_version) == ("", 0)

@@ -42,7 +42,9 @@ def test_a_state_without_its_first_events_is_refused(
         own_store.delete_stream(STREAM)
     assert own_store.handle(COUNTER, STREAM, lambda _: new_events(3)).state == 3
     hide_the_first_event(own_store, cause)
-    with pytest.raises(IncompleteState, match="complete=False") as caught:
+    with pytest.raises(
+        IncompleteState, match=r"Try recover_stream\(\), or restore the store\. See \S+$"
+    ) as caught:
         add(own_store)
     assert (caught.value.stream, caught.value.first_version) == (STREAM, 1 + was_deleted)
     assert own_store.version(STREAM) == 2 + was_deleted
@@ -175,7 +177,7 @@ def test_the_errors_say_that_a_recovery_ends_at_the_last_truncation(
     own_store.set_stream_metadata(STREAM, max_count=None)
     own_store.truncate_stream(STREAM, before_version=2)
     assert own_store.recover_stream(STREAM).events == 1
-    with pytest.raises(IncompleteState, match="undoes only the last"):
+    with pytest.raises(IncompleteState, match="or restore the store"):
         own_store.state(COUNTER, STREAM)
     with pytest.raises(StreamNotRecoverable, match="hidden before the last one"):
         own_store.recover_stream(STREAM)

@@ -122,7 +122,7 @@ def test_a_state_may_gain_a_field_but_not_lose_one(db: Any, own_store: Any) -> N
     deposit(store, with_fields("balance", "limit"))
     hide_all(own_store)
     for names in ["balance"], ["balance", "maximum"]:
-        with pytest.raises(IncompleteState, match="go back to that declaration"):
+        with pytest.raises(IncompleteState, match=r"would drop 'limit'\. Record a converted"):
             deposit(store, with_fields(*names))
     assert deposit(store, with_fields("balance", "limit", "fees")).balance == 20
 
@@ -153,7 +153,7 @@ def test_after_a_rename_the_error_asks_for_a_converted_snapshot(
     with pytest.raises(IncompleteState, match=problem) as caught:
         store.state(renamed, "a")
     assert "still right" not in str(caught.value)
-    [source] = re.findall(r"convert its data, and store that under '(.*?)'", str(caught.value))
+    [source] = re.findall(r"Record a converted one under '(.*?)'", str(caught.value))
     data = {"kind": name, "state": {field_name: old.json()["state"]["total"]}}
     own_store.record_snapshot(source, "a", old.version, data, old.metadata)
     assert vars(deposit(store, renamed)) == {field_name: 20}

@@ -181,7 +181,7 @@ def test_load_raises_at_a_gap_after_its_snapshot(five: Any) -> None:
     )
     five.truncate_stream("s", before_version=4)
     for to_version in None, 3:
-        with pytest.raises(IncompleteState, match="omit the source") as caught:
+        with pytest.raises(IncompleteState, match=r"restore the store\. See \S+$") as caught:
             five.load("s", source="A", to_version=to_version)
         assert caught.value.first_version == 4
     assert five.load("s", source="A", to_version=1).snapshot.version == 1

@@ -48,7 +48,8 @@ def test_the_advice_of_a_refused_rebuild_lowers_no_other_total(
     refusal = command(worker, "--rebuild", "sales", "--store", "t-0").err
     assert_limited(refusal, "t-0")
     assert command(worker, *list_commands(refusal)[-1]).code == 0
-    assert shops.query("SELECT shop FROM sales") == [("t-1",)]
+    kept = [("t-0",)] if version else []  # a new version can continue on the rows
+    assert shops.query("SELECT shop FROM sales ORDER BY 1") == [*kept, ("t-1",)]
 
 
 def test_the_advice_of_a_stopped_store_names_that_store(local: Harness, command: Command) -> None:
@@ -69,7 +70,7 @@ def test_a_refusal_that_no_option_overrides_advises_none(local: Harness, command
     club.work()
     status = command(club.worker, "--status")
     assert "also_writes('audit')" in status.out
-    assert status.out.count("may still have erased values") == 1
+    assert status.out.count("erased values may remain") == 1
     assert "t-1 --accept-loss" not in status.out
     assert "--outdated" not in status.err
     assert "--status" not in status.err
@@ -113,7 +114,7 @@ def test_the_commands_say_that_an_event_is_skipped(local: Harness, command: Comm
     club = Club(local)
     club.join("dan")
     club.redact("dan", None)
-    with pytest.raises(Exception, match="--skip people --store t-1"):
+    with pytest.raises(Exception, match=r"skip the event with skip\(\)\.$"):
         club.work()
     skip = "--skip", "people", "--store", "t-1"
     assert command(club.worker, *skip).code == 0

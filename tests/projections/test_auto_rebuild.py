@@ -69,7 +69,7 @@ def test_without_the_option_an_outdated_store_stops(lite: Kit) -> None:
     manual = declare(lite, "p", "Logged Noted", version=1, auto_rebuild=False)
     project(lite, "Logged", stream="later")
     for start in lambda: work(lite, manual), lambda: lite.catch_up(manual):
-        with pytest.raises(RebuildRefused, match=r"auto_rebuild=False.*--rebuild p"):
+        with pytest.raises(RebuildRefused, match=r"auto_rebuild=False.*use rebuild\(\)"):
             start()
     assert (lite.status(manual).loss, lite.checkpoint()) == ("outdated", [2])
     assert work(lite, declare(lite, "p", "Logged Noted", version=1)) == []
@@ -162,7 +162,7 @@ def test_a_scavenged_store_stops_until_its_totals_are_kept(workers: Workers, nam
 @pytest.mark.parametrize("atomic", [True, False])
 def test_a_rebuild_by_hand_lets_totals_fall_only_if_asked(workers: Workers, atomic: bool) -> None:
     scavenge_old_rows(kit := workers.kit)
-    with pytest.raises(RebuildRefused, match=r"--rebuild totals --store \S+ --accept-loss"):
+    with pytest.raises(RebuildRefused, match=r"could fall\. To keep the rows"):
         kit.rebuild(automatic(kit), atomic=atomic)
     assert kit.totals() == OLD
     kit.rebuild(automatic(kit), atomic=atomic, accept_loss=True)

@@ -200,7 +200,7 @@ def test_a_new_handler_keeps_the_totals_of_scavenged_events(
     store = local.db.store("t-0")
     store.truncate_stream("sales", before_version=1)
     store.scavenge()
-    with pytest.raises(pyesdb.ConflictError, match="--accept-loss"):
+    with pytest.raises(pyesdb.ConflictError, match=r"use accept_loss\(\)"):
         shops.deploy(in_euros, refunds=True)
     worker = shops.release(in_euros, refunds=True)
     assert command(worker, "--accept-loss", "sales", "--yes").code == 0
@@ -305,7 +305,7 @@ def test_changed_handlers_stop_until_the_version_is_raised(
     assert status.code == 1
     assert 'sales has the loss "code" in 5 stores' in status.err
     CALLS.stores.clear()
-    with pytest.raises(HandlersChanged, match=r"table sales.*--accept-loss sales.*`version`"):
+    with pytest.raises(HandlersChanged, match=r"table sales.*`version`.*use check\(\)"):
         shops.deploy(in_cents)
     assert CALLS.stores == []  # a restart repeats no check
     assert shops.totals() == [1] * 5

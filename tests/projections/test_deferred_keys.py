@@ -47,7 +47,7 @@ def erase_ada(kit: Kit, sales: Any) -> None:
 def assert_continued(kit: Kit, status: Any) -> None:
     assert kit.rows("SELECT id FROM customers ORDER BY 1") == [("ada",), ("bob",)]
     assert status.loss == "outdated"
-    assert "must work without an erased person's streams" in status.error
+    assert "Make the handlers and foreign keys work without them" in status.error
     assert "--rebuild" not in status.error
 
 

@@ -368,10 +368,12 @@ def test_a_refusal_after_an_erasure_first_names_the_way_that_drops_the_values(
     else:
         club.work()
     [entry] = club.worker.behind("people")
-    assert "may still have erased values" in entry.error
-    way = "correct them" if cause == "handler" else "--rebuild people --store t-1 --accept-loss"
-    rebuild = entry.error.index(way)
-    assert rebuild < entry.error.index("by hand") < entry.error.index("--accept-loss people")
+    assert "erased values may remain" in entry.error
+    way = (
+        "Make the handlers" if cause == "handler" else "--rebuild people --store t-1 --accept-loss"
+    )
+    assert way in entry.error
+    assert "--accept-loss people" not in entry.error  # that would keep the values
 
 
 def test_accepting_an_erasure_says_that_the_values_may_remain(
@@ -385,7 +387,7 @@ def test_accepting_an_erasure_says_that_the_values_may_remain(
     caplog.clear()
     accepted = command(club.worker, "--accept-loss", "people", "--yes")
     assert (accepted.code, club.losses()) == (0, [])
-    assert "may still have erased values, which" in accepted.err + caplog.text
+    assert "erased values may remain, which" in accepted.err + caplog.text
 
 
 @pytest.mark.parametrize("erasure", ["archived", "redacted"])
@@ -493,4 +495,4 @@ def test_a_table_that_a_migration_has_emptied_hides_no_erasure(local: Harness) -
     club.query("DELETE FROM visits")
     status = people.catch_up(club.store, club.path)
     assert "ada" in club.names()
-    assert "may still have erased values" in status.error
+    assert "erased values may remain" in status.error

@@ -30,7 +30,7 @@ __all__ = ["workers"]
 
 PRODUCTS = "CREATE TABLE products (id TEXT PRIMARY KEY, shop TEXT, price INTEGER)"
 LOOK_UP = "UPDATE orders SET n = (SELECT max(price) FROM products) WHERE id = :id"
-REFUSAL = r"read table products, which projection 'products' owns.*also_reads\('products'\)"
+REFUSAL = r"read table products, which projection 'products' owns.*Keep a look-up table"
 TRACERS = on("sqlite-connection", "alchemy-sqlite", "psycopg")
 
 

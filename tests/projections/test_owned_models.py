@@ -196,7 +196,9 @@ def test_inherited_and_many_to_many_tables_follow_their_keys(kit: Kit, app: Any)
 def test_a_key_that_only_django_knows_is_respected(kit: Kit, app: Any) -> None:
     with kit.target.schema_editor() as editor:
         editor.create_model(app.Remark)
-    with pytest.raises(pyesdb.RequestError, match=r"projections_remark.*generated key.*`reset`"):
+    with pytest.raises(
+        pyesdb.RequestError, match=r"projections_remark.*generated key.*from the events"
+    ):
         place(kit, declare_models(app), store_ids=SHOPS)
     projection = declare_models(app)
     projection.also_writes(app.Remark)

@@ -106,7 +106,7 @@ def test_a_worker_keeps_the_rows_of_scavenged_events(lite: Kit) -> None:
 def test_the_replay_may_write_only_declared_tables(kit: Kit, atomic: bool) -> None:
     create(kit, ORDERS, TOTALS)
     projection = place_and_retract(kit, COUNT, "totals")
-    assert_refused(kit, projection, r"add `owns\('totals'.*DELETES", "totals", atomic=atomic)
+    assert_refused(kit, projection, r"Add `owns\('totals'.*DELETE", "totals", atomic=atomic)
     projection.owns("totals", store="shop")
     kit.rebuild(projection, atomic=atomic)
     assert kit.rows("SELECT n FROM totals") == [(2,), (2,)]
@@ -300,7 +300,7 @@ def test_a_deferred_key_keeps_its_rows_if_the_replay_restores_their_parents(kit:
     assert kit.rebuild(projection).lag == 0
     assert_refused(kit, projection, "Only an atomic rebuild", "notes", atomic=False)
     lossy = declare_orders(kit, "DELETE FROM orders WHERE shop = :shop AND n = 2")
-    assert_refused(kit, lossy, "1 row of table notes.*does not bring", "notes")
+    assert_refused(kit, lossy, "1 row of table notes.*loses these keys", "notes")
 
 
 def test_a_key_that_sqlite_does_not_enforce_counts_too(lite: Kit) -> None:

@@ -24,7 +24,7 @@ from tests.support.projections.owning import (
     place,
 )
 
-THE_WAY = r".*`also_writes`.*`reset`.*owns\("
+THE_WAY = r".*See docs/reference/errors\.md\. Correct .*owns\("
 PARTITIONED = "CREATE TABLE orders (id TEXT, shop TEXT, n INTEGER) PARTITION BY LIST (shop)"
 SEARCH = "INSERT INTO search (shop, content) VALUES (:shop, :id)"
 

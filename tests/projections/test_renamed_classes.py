@@ -52,7 +52,7 @@ def table(kit: Kit) -> None:
 @pytest.mark.parametrize("by_selector", [False, True])
 def test_the_rebuild_waits_for_the_earlier_name(kit: Kit, by_selector: bool) -> None:
     Release(kit, 1, Old, by_selector=by_selector).project()
-    with pytest.raises(RebuildRefused, match="class is now New, register it with name='Old'"):
+    with pytest.raises(RebuildRefused, match="is now New, register that with name='Old'"):
         Release(kit, 2, New, by_selector=by_selector).project()
     assert list_types(kit) == ["Old"]
     assert Release(kit, 2, New, (New, "Old"), by_selector=by_selector).project(0) == ["New", "Old"]

@@ -234,7 +234,7 @@ def test_an_option_gives_the_order_of_day_and_month(
     store: pyesdb.Store, order: str, month: int
 ) -> None:
     text = "stream,type,time\ns,T,1/02/2024 14:30Z\n"
-    with pytest.raises(InvalidExport, match="--date-order"):
+    with pytest.raises(InvalidExport, match="date_order"):
         load(store, text)
     assert load(store, text, date_order=order)[0].time.month == month
 

@@ -60,7 +60,7 @@ def test_an_option_decides_a_doubt_for_good(store: pyesdb.Store, name: str, choi
     text, options, readings = DOUBTS[name]
     chosen, expected = readings[choice]
     (argument,) = chosen
-    with pytest.raises(InvalidExport, match=f"--{argument.replace('_', '-')}") as raised:
+    with pytest.raises(InvalidExport, match=f"add {argument}=") as raised:
         load(store, text, **options)
     assert (raised.value.line, store.stats().events) == (text.count("\n"), 0)
     for _ in range(2):

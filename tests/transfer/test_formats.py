@@ -168,7 +168,7 @@ def test_text_data_that_looks_like_json_needs_an_option(
 ) -> None:
     row = {"stream": "s", "type": "T", "data": '{"n":1}'}
     for fields in row | {"metadata": None}, row:
-        with pytest.raises(InvalidExport, match="--column data=data"):
+        with pytest.raises(InvalidExport, match=r"columns=\{'data': 'data'\}"):
             import_events(store, io.BytesIO(json.dumps(fields).encode()))
     content = json.dumps(row).encode()
     import_events(store, io.BytesIO(content), data_as="text", source_id="a")

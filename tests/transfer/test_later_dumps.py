@@ -176,7 +176,7 @@ def test_a_column_that_only_has_the_name_position_skips_nothing(load: Load) -> N
 def test_another_table_needs_its_own_source(store: pyesdb.Store, load: Load, kind: str) -> None:
     other = {"type": "U", "stream": "other"}
     load(rows(kind, 1, 5))
-    with pytest.raises(SourceConflict, match=r"Nothing was stored.+--source"):
+    with pytest.raises(SourceConflict, match=r"Nothing was stored.+errors\.md"):
         load(rows(kind, 1, 8, **other))
     assert store.stats().events == 5
     assert load(rows(kind, 1, 8, **other), source_id="other").events == 8

@@ -170,7 +170,7 @@ def test_a_move_continues_after_a_failure_of_each_write(
 
 def test_limits_need_a_choice(source: pyesdb.Store, target: pyesdb.Store, move: Move) -> None:
     fill(source)
-    with pytest.raises(pyesdb.RequestError, match="--limits keep"):
+    with pytest.raises(pyesdb.RequestError, match="limits='keep'"):
         move(batch=1)
     with pytest.raises(pyesdb.RequestError, match="'keep' or 'drop'"):
         move(limits="kept")
@@ -192,7 +192,7 @@ def test_a_stream_that_needs_its_snapshot_is_not_renumbered(
     snapshot_and_truncate(source, "s")
     if has_events:
         deposit(source, "s")
-    with pytest.raises(pyesdb.RequestError, match=r"only record.+--keep-versions"):
+    with pytest.raises(pyesdb.RequestError, match=r"only record.+keep_versions=True"):
         move(batch=1, **options)
     assert target.verify().entries == 0
     move(**options | {"keep_versions": True})
@@ -254,7 +254,7 @@ def test_streams_of_one_name_are_joined_only_on_request(
     deposit(target, "s")
     deposit(source, "first")
     deposit(source, "s")
-    with pytest.raises(pyesdb.WrongExpectedVersion, match="--no-keep-versions"):
+    with pytest.raises(pyesdb.WrongExpectedVersion, match="keep_versions=False"):
         move(batch=1)
     assert target.stats().events == 1
     assert move(keep_versions=False).events == 2
@@ -265,7 +265,7 @@ def test_an_old_history_is_dated_today_only_on_request(
 ) -> None:
     deposit(source, "s", 2, THEN)
     deposit(target, "today")
-    with pytest.raises(pyesdb.RequestError, match="--no-keep-created"):
+    with pytest.raises(pyesdb.RequestError, match="keep_created=False"):
         move()
     assert target.stats().events == 1
     assert move(keep_created=False).redated == 2
@@ -282,7 +282,7 @@ def test_another_writer_stops_only_an_old_history(
 
     options: dict[str, Any] = {"batch": 1, "on_progress": write_between}
     if when:
-        with pytest.raises(pyesdb.RequestError, match=r"schedule.+--no-keep-created"):
+        with pytest.raises(pyesdb.RequestError, match=r"schedule.+keep_created=False"):
             copy_events(source, target, **options)
         options["keep_created"] = False
     copy_events(source, target, **options)
@@ -613,7 +613,7 @@ def test_a_selection_of_types_needs_no_snapshot(
 ) -> None:
     snapshot_and_truncate(source, "s")
     source.append("s", NewEvent("Fee", 1))
-    with pytest.raises(pyesdb.RequestError, match=r"only record.+CloudEvents"):
+    with pytest.raises(pyesdb.RequestError, match=r"only record.+errors\.md"):
         move(select.event_type("T") | select.event_type("Fee"))
     assert move(select.event_type("Fee")).events == 1
 

@@ -90,7 +90,7 @@ def test_the_first_advice_keeps_the_order_of_the_file(
     store: pyesdb.Store, tmp_path: Path, form: str
 ) -> None:
     (file := tmp_path / "x").write_bytes(FALLING[form])
-    with pytest.raises(InvalidExport, match=r"--ignore-column version .+ORDER BY"):
+    with pytest.raises(InvalidExport, match=r"ignore_columns=\['version'\].+ORDER BY"):
         import_events(store, file)
     import_events(store, file, ignore_columns=["version"])
     assert [event.type for event in store.read("s")] == ["A", "B"]
@@ -107,7 +107,7 @@ def test_a_file_without_versions_may_be_sorted_by_stream(store: pyesdb.Store) ->
 def test_an_ignored_schema_version_leaves_the_named_version_checked(store: pyesdb.Store) -> None:
     text = b"stream,type,version,seq\ns,A,1,2\ns,B,1,1\n"
     columns = {"version": "seq"}
-    with pytest.raises(InvalidExport, match=r"--ignore-column seq .+ORDER BY"):
+    with pytest.raises(InvalidExport, match=r"ignore_columns=\['seq'\].+ORDER BY"):
         import_events(store, io.BytesIO(text), columns=columns, ignore_columns=["version"])
     ignored = ["version", "seq"]
     assert import_events(store, io.BytesIO(text), columns=columns, ignore_columns=ignored).events

@@ -161,13 +161,14 @@ def test_a_file_whose_beginning_was_changed_is_not_stored_again(
 
 
 @pytest.mark.parametrize("changed", [(9, 1, 2), (0, 9, 2)], ids=["first", "later"])
-def test_a_conflict_warns_that_another_source_name_stores_events_twice(
+def test_a_conflict_advises_a_new_store_because_another_name_stores_events_twice(
     store: pyesdb.Store, tmp_path: Path, changed: tuple[int, ...]
 ) -> None:
     import_events(store, lines(tmp_path / "x", *readings(0, 1, 2)))
     file = lines(tmp_path / "x", *readings(*changed))
-    warning = "Another source name stores all of its events, also those that the store already has"
-    with pytest.raises(SourceConflict, match=f"Nothing from this file was stored. {warning}"):
+    with pytest.raises(
+        SourceConflict, match=r"Nothing from this file was stored\. Use a new store"
+    ):
         import_events(store, file)
     assert stored(store) == [0, 1, 2]
     import_events(store, file, source_id="another")

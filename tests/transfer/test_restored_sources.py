@@ -107,7 +107,7 @@ def test_a_target_with_lost_events_is_refused_until_the_caller_accepts_them(
     archive.transfer()
     archive.restore()
     archive.write("cde")
-    with pytest.raises(SourceConflict, match="only the events after position 2") as raised:
+    with pytest.raises(SourceConflict, match=r"at position 2\..+Use a new target") as raised:
         archive.transfer(after=after)
     assert (raised.value.position, archive.letters) == (2, "abXY")
     archive.transfer(after=2)
@@ -249,7 +249,7 @@ def test_lost_events_return_only_under_an_own_source_name(
     archive.store.truncate_stream("s", before_version=2)
     if is_scavenged:
         archive.store.scavenge()
-    with pytest.raises(SourceConflict, match=r"lacks event 1 of 's'.+--source.+--after 4"):
+    with pytest.raises(SourceConflict, match=r"lacks event 1 of 's'.+with after=4"):
         archive.transfer("before")
     results = [archive.transfer("before", "undo") for _ in range(2)]
     assert [(result.events, len(result.warnings)) for result in results] == [(2, 0), (0, 0)]

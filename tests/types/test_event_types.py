@@ -368,7 +368,7 @@ def test_a_new_name_needs_no_upcaster_for_versions_before_the_rename() -> None:
         ((1, {}), "'Old' with version=2, too", (2, {}), 2),
         (
             (2, {1: tenfold}),
-            "version=3, and decorate the same function with upcast('Old', from_version=2)",
+            "version=3, and decorate that function with upcast('Old', from_version=2)",
             (3, {1: tenfold, 2: plus_one}),
             11,
         ),

@@ -253,7 +253,11 @@ def test_status_reports_frozen_stores(local: Harness, command: Command) -> None:
         worker.run_until_idle()
     local.db.freeze_store("t-b")
     answer = command(worker, "--status")
-    assert (answer.code, "no currency" in answer.out) == (1, True)
+    _, row, error, *_ = answer.out.splitlines()
+    assert (answer.code, row.rstrip().endswith("see below")) == (1, True)
+    assert error.startswith("counts in t-b: HandlerFailed: ")
+    assert "no currency" in error
+    assert error.endswith("skip the event with --skip counts --store t-b.")
 
 
 @pytest.mark.parametrize(("version", "count"), [(0, 1), (2, 4)])

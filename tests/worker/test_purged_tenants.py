@@ -586,7 +586,7 @@ def test_a_new_tenant_gets_the_id_only_after_an_erasure(rig: Harness, way: str) 
     rig.db.create_store("model")
     worker = start(rig, "t-a")
     rig.db.remove_store("t-a")
-    with pytest.raises(pyesdb.ConflictError, match=r"\(customers\).*store recover.*store erase"):
+    with pytest.raises(pyesdb.ConflictError, match=r"\(customers\)\. Use another id\. See"):
         create()
     work(worker)
     assert list_customers(rig, "t-a") == ["ada"]
@@ -602,7 +602,7 @@ def test_a_repaired_store_gets_the_id_once_its_rows_are_forgotten(local: Harness
     db.freeze_store("t-a")
     copy_events(db.store("t-a"), db.create_store("repaired"), transform=lambda event: event)
     db.remove_store("t-a")
-    with pytest.raises(pyesdb.ConflictError, match="--forget"):
+    with pytest.raises(pyesdb.ConflictError, match="would see its rows"):
         db.copy_store("repaired", "t-a")
     worker.forget("customers", store_id="t-a")
     db.copy_store("repaired", "t-a")
@@ -613,7 +613,7 @@ def test_a_repaired_store_gets_the_id_once_its_rows_are_forgotten(local: Harness
 
 def test_a_new_tenant_gets_the_id_once_each_projection_has_forgotten_it(rig: Harness) -> None:
     def assert_refused() -> None:
-        with pytest.raises(pyesdb.ConflictError, match="--forget"):
+        with pytest.raises(pyesdb.ConflictError, match="would see its rows"):
             rig.db.create_store("t-a")
 
     def forget(name: str) -> None:

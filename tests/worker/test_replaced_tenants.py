@@ -143,7 +143,7 @@ def test_wait_for_waits_for_the_rebuild_after_a_set_back(rig: Harness) -> None:
     worker, backup = start(rig)
     rig.db.restore_backup(backup, replace=True)
     join(rig, "t-a", "cy")
-    with pytest.raises(pyesdb.DeadlineExceeded, match=r"was set back.* by itself"):
+    with pytest.raises(pyesdb.DeadlineExceeded, match=r"was set back.* a worker runs"):
         wait_for(rig, 2, 0)
     with rig.running(worker):
         wait_for(rig, 2, 100)
@@ -162,7 +162,7 @@ def test_wait_for_names_the_remedy_after_a_plain_restore(local: Harness) -> None
     local.db.remove_store("t-a")
     local.db.restore_backup(backup)
     assert_waits(local, worker)
-    with pytest.raises(pyesdb.DeadlineExceeded, match="Otherwise rebuild"):
+    with pytest.raises(pyesdb.DeadlineExceeded, match=r"or rebuild\(\) this store"):
         wait_for(local, 1, 0)
 
 

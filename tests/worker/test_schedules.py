@@ -574,7 +574,7 @@ def test_an_import_of_old_times_names_the_schedule_that_came_first(
     source.append("s", NewEvent("E"))
     clock.move(days=2)
     _, store = start(local)
-    with pytest.raises(pyesdb.RequestError, match=r"'billing'.*Stop the workers.*--no-keep-c"):
+    with pytest.raises(pyesdb.RequestError, match=r"'billing'.*Stop the workers.*keep_created=F"):
         copy_events(source, store)
     assert copy_events(source, store, keep_created=False).events == 1
 

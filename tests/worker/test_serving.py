@@ -159,7 +159,7 @@ def test_wait_for_says_where_to_find_the_error_of_a_read_model(
     write(store)
     with local.running(worker):
         local.until(lambda: worker.status().failures and "missing/read.db" in caplog.text)
-        with pytest.raises(pyesdb.DeadlineExceeded, match=r"in its log and in Worker\.status"):
+        with pytest.raises(pyesdb.DeadlineExceeded, match=r"Its log and Worker\.status"):
             counts.wait_for(store, tmp_path / "read.db", 1, timeout=0)
 
 

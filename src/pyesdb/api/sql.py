@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from pyesdb.model import errors as e
 from pyesdb.model import limits
 from pyesdb.model.calls.queries import Sql, SqlWithLimits
+from pyesdb.model.error_text import SEE_ERRORS, argument
 from pyesdb.model.sql import OnError, SqlResult, check_limits, check_statement
 from pyesdb.model.wording import plural
 
@@ -60,9 +61,9 @@ def check_complete(store_id: str, result: SqlResult, max_rows: int | None = None
         count = len(result.rows)
         raise e.LimitExceeded(
             f"The result of store {store_id} was cut short after {plural(count, 'row')}. Select "
-            "fewer rows or columns, or raise `max_rows` (--max-rows). On a server, more than "
-            f"{limits.SQL_ROWS_MAX:,} rows need a token with the right `admin`. "
-            f"A result has at most {limits.SQL_RESULT_BYTES_MAX >> 20} MiB.",
+            "fewer rows or columns, or raise "
+            + argument("`max_rows`", "--max-rows")
+            + f". {SEE_ERRORS}",
             limit=count,
             value=count + 1,
             setting="max_rows",

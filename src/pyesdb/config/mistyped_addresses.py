@@ -81,8 +81,7 @@ def check_not_an_address(path: str) -> None:
     text = re.sub(_WRAPPING, "", path)
     if os.path.isdir(path):
         state = (
-            "The working directory has a directory of that name, which may hold events that the "
-            "server lacks. Rename it, then export the events"
+            "A directory of that name may hold events that the server lacks. Rename and export it"
         )
     elif re.search(_CERTAIN, text):
         state = "Nothing was created."

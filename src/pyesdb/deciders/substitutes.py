@@ -7,19 +7,14 @@ from pyesdb.model.errors import RequestError
 from pyesdb.model.results import Snapshot
 
 _ADOPT = (
-    "Their snapshot was stored by other code, without a version. If its state is still right, "
-    "pass version=1 to the Decider, which then adopts the snapshot."
+    "Their snapshot has no version. If its state is still right, pass version=1 to the Decider, "
+    "which then adopts the snapshot."
 )
-_GO_BACK = (
-    "Their snapshot was stored with another version, initial state, state class or event class. "
-    "To use it, go back to that declaration."
-)
-_COPY = "If its state is still right, copy the snapshot to the source {!r} with record_snapshot."
-_RENAMED = "The source {!r} has their snapshot. If evolve was renamed or moved, undo that."
-_CONVERT = (
-    "The source {!r} has their snapshot, but {}. To use it, go back to that declaration. Or "
-    "convert its data, and store that under {!r} with record_snapshot."
-)
+_OTHER = "Their snapshot has another version, initial state or class."
+_GO_BACK = "To use it, go back to that declaration."
+_COPY = "If still right, copy the snapshot to the source {!r} with record_snapshot."
+_RENAMED = "The source {!r} has their snapshot."
+_CONVERT = "The source {!r} has their snapshot, but {}. Record a converted one under {!r}."
 
 
 class Substitutes[S]:
@@ -50,12 +45,12 @@ class Substitutes[S]:
                 continue
             if problem := self._describe_misfit(snapshot):
                 return _CONVERT.format(snapshot.source, problem, codec.source)
-            return _ADOPT if is_unversioned else _GO_BACK + self._advise_copy(snapshot)
+            return _ADOPT if is_unversioned else f"{_OTHER} {self._advise_copy(snapshot)}"
         if self._snapshots:
-            return _GO_BACK
+            return f"{_OTHER} {_GO_BACK}"
         for snapshot in self._covering:
             if "made_by" in snapshot.metadata and self._can_decode(snapshot):
-                return _RENAMED.format(snapshot.source) + self._advise_copy(snapshot)
+                return f"{_RENAMED.format(snapshot.source)} {self._advise_copy(snapshot)}"
         return ""
 
     def _describe_misfit(self, snapshot: Snapshot) -> str:
@@ -67,11 +62,11 @@ class Substitutes[S]:
         return f"the state's class would drop {', '.join(map(repr, names))}" if names else ""
 
     def _advise_copy(self, snapshot: Snapshot) -> str:
-        """Return "" if a copy would lose a field, or has begun with another initial state."""
+        """Advise a copy, unless it would lose a field, or has begun with another initial state."""
         with suppress(RequestError):  # the class of the initial state was renamed
             if self._describe_misfit(snapshot) or not self._codec.has_same_initial_state(snapshot):
-                return ""
-        return f" {_COPY.format(self._codec.source)}"
+                return _GO_BACK
+        return _COPY.format(self._codec.source)
 
     def _can_decode(self, snapshot: Snapshot) -> bool:
         try:

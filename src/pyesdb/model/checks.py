@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 from typing import TypeGuard
 from uuid import UUID
 
-from pyesdb.model.error_text import AN_INT
+from pyesdb.model.error_text import AN_INT, advice
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.versions import Cursor
@@ -64,7 +64,7 @@ def check_not_unix_time(position: int, head: int) -> None:
             raise RequestError(
                 f"{position} looks like a Unix time, but a number is a position here, and the "
                 f"store's last position is {head}. Nothing was changed. Pass a position, or the "
-                f"time {time:%Y-%m-%dT%H:%M:%SZ} (in Python, as a datetime)."
+                f"time {time:%Y-%m-%dT%H:%M:%SZ}" + advice(" as a datetime", "as_datetime") + "."
             )
 
 

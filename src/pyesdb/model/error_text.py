@@ -63,6 +63,10 @@ class Message(str):
             for part in self.parts
         )
 
+    def with_options(self) -> Message:
+        """Replace each `argument` with its option."""
+        return Message(Part(p.name) if p.name.startswith("--") else p for p in self.parts)
+
     def split_advice(self) -> tuple[str, str]:
         """Split the message into the problem and the advice."""
         problem = "".join(part.text for part in self.parts if not part.is_advice)
@@ -87,6 +91,11 @@ def advice(text: str, code: str = "") -> Message:
 def named(name: str, text: str) -> Message:
     """Mark a value that an interface may extract, or replace with its own term."""
     return Message([Part(text, name)])
+
+
+def argument(text: str, option: str) -> Message:
+    """Mark a Python argument or call, and name it after the option that does the same."""
+    return named(option, text)
 
 
 def literal(value: object) -> str:
@@ -118,4 +127,6 @@ THE_CALL = named("call", "the call")
 UNSTORED = "unstored"
 """Marks the claim that nothing was stored. It is false after the first step of a job."""
 NOTHING_STORED = named(UNSTORED, " Nothing was stored.")
+SEE_ERRORS = "See docs/reference/errors.md."
+"""Ends a message that has further remedies."""
 UPGRADE = advice(": upgrade pyesdb")

@@ -1,6 +1,7 @@
 """Errors that only projections raise. The package `pyesdb` exports the general errors."""
 
 import pyesdb
+from pyesdb.model.losses import mark_remedy
 
 
 class HandlerFailed(pyesdb.Fault):
@@ -63,8 +64,9 @@ def handler_error(
     return HandlerFailed(
         f"Projection {projection!r} failed at {event_label} of store {event.store!r}: {cause}"
         f"{f' ({hint})' if hint else ''}; its transaction was rolled back and the checkpoint is "
-        f"unchanged: correct the handler, or skip the event with --skip {projection} --store "
-        f"{event.store} (skip()).",
+        "unchanged: correct the handler, or skip the event with "
+        + mark_remedy("skip()", projection, event.store)
+        + ".",
         projection=projection,
         store=event.store,
         event=event,

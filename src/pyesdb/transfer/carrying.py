@@ -12,7 +12,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.model.calls.queries import allow_stale_reads
-from pyesdb.model.error_text import named
+from pyesdb.model.error_text import SEE_ERRORS, argument, named
 from pyesdb.transfer.export_format import decode_metadata, is_json_text
 from pyesdb.transfer.limits import Stream, TargetStreams, find_stream
 from pyesdb.transfer.sources import SourceEvent
@@ -24,6 +24,7 @@ _CREATED = "import-created"
 PLACEHOLDER = "$Omitted"
 """The event type of empty placeholders, which occupy the versions of skipped events."""
 _RENUMBERED = "With new versions, the stream would look complete without them"
+_UNSTORED = named("has_remedy", " Nothing was stored. ")
 _LEAVE_OUT = "Leave the stream out, or move only its visible events, as CloudEvents."
 
 
@@ -121,8 +122,8 @@ class StreamCarrier:
         next_version = self._find_next_version(record.stream)
         has_gap = version == record.first_version != next_version
         if record.needs_snapshot and not self._keeps_versions and (has_gap or not next_version):
-            remedy = f"Add --keep-versions (keep_versions=True), if you can. {_LEAVE_OUT}"
-            raise _snapshot_error(record, _RENUMBERED, remedy)
+            remedy = argument("keep_versions=True", "--keep-versions") + f". {SEE_ERRORS}"
+            raise _snapshot_error(record, _RENUMBERED, "Add " + remedy)
         if record.needs_snapshot and next_version and not self._read_mark(record):
             if self._is_first and self._has_events(target):
                 problem = "The target has other events under that name"
@@ -171,7 +172,7 @@ class StreamCarrier:
         """A stream keeps metadata that was ever changed, because that may have been an erasure."""
         if self._custom_metadata == "drop":
             return False
-        drop = named("drop_custom", "custom_metadata='drop'")
+        drop = argument("custom_metadata='drop'", "--custom-metadata drop")
         target = self._targets.ask(record.stream)
         if target is not None and target.revision:
             if self._is_first and target.custom != msgspec.json.decode(record.custom):
@@ -180,12 +181,12 @@ class StreamCarrier:
         if self._custom_metadata or (self._keeps_versions and not self._is_transformed):
             return True
         if self._is_first:
-            keep = named("keep_custom", "custom_metadata='keep'")
+            keep = argument("custom_metadata='keep'", "--custom-metadata keep")
             problem = "which may not fit its changed or renumbered events"
             raise _custom_error(record, problem, keep + " or " + drop)
         self.warnings["custom"] = (
-            f"Custom metadata left out, as of {record.stream!r}. To choose, set --custom-metadata "
-            "(custom_metadata) to keep or drop."
+            f"Custom metadata left out, as of {record.stream!r}. To choose, set the option for "
+            "custom metadata to keep or drop."
         )
         return False
 
@@ -292,8 +293,8 @@ def _check_manage(store: pyesdb.Store, stream: str) -> None:
             store.truncate_stream(stream, before_version=0)
     except pyesdb.AccessDenied as error:
         error.add_note(
-            "Tombstones, limits and custom metadata need that right. Nothing was stored. --limits "
-            "drop omits limits, and --custom-metadata drop omits custom metadata."
+            "Tombstones, limits and custom metadata need that right. Nothing was stored. Use a "
+            "token that has it."
         )
         raise
 
@@ -304,10 +305,14 @@ def _needs_limits(record: StreamRecord, present: tuple[float | None, int | None]
 
 
 def _version_error(stream: str, version: int, next_version: int) -> pyesdb.WrongExpectedVersion:
-    remedy = "Use another target, or renumber: add --no-keep-versions (keep_versions=False)."
+    renumber = argument("keep_versions=False", "--no-keep-versions")
     return pyesdb.WrongExpectedVersion(
         f"Stream {stream!r} cannot keep its versions: the source continues at {version}, and the "
-        f"target at {next_version}. Nothing was stored. " + named("has_remedy", remedy),
+        f"target at {next_version}."
+        + _UNSTORED
+        + "Use another target, or renumber: add "
+        + renumber
+        + ".",
         stream=stream,
         expected=version - 1 if version else pyesdb.StreamState.NO_STREAM,
         actual=next_version - 1,
@@ -317,7 +322,7 @@ def _version_error(stream: str, version: int, next_version: int) -> pyesdb.Wrong
 def _snapshot_error(record: StreamRecord, problem: str, remedy: str) -> pyesdb.RequestError:
     return pyesdb.RequestError(
         f"A snapshot is the only record of the first {record.first_version:,} events of stream "
-        f"{record.stream!r}. {problem}. Nothing was stored. " + named("has_remedy", remedy)
+        f"{record.stream!r}. {problem}." + _UNSTORED + remedy
     )
 
 
@@ -330,11 +335,11 @@ def _custom_error(record: StreamRecord, problem: str, remedy: str) -> pyesdb.Req
 
 
 def _limits_error(record: StreamRecord) -> pyesdb.RequestError:
-    remedy = (
-        "To let the target hide events in the same way, add --limits keep (limits='keep'). For "
-        "an archive, add --limits drop (limits='drop')."
-    )
     return pyesdb.RequestError(
-        f"Stream {record.stream!r} has a max_age or a max_count. Nothing was stored. "
-        + named("has_remedy", remedy)
+        f"Stream {record.stream!r} has a max_age or a max_count. Nothing was stored. To let the "
+        "target hide events in the same way, add "
+        + argument("limits='keep'", "--limits keep")
+        + ". For an archive, add "
+        + argument("limits='drop'", "--limits drop")
+        + "."
     )

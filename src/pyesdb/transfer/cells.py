@@ -16,6 +16,7 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
+from pyesdb.model.error_text import argument
 from pyesdb.model.formats.encoding import Json, JsonDict, is_array, is_object
 from pyesdb.model.formats.timestamps import parse_timestamp
 from pyesdb.transfer.export_format import JSON, decode_fields, decode_metadata, is_json_text
@@ -366,7 +367,8 @@ def _parse_time_text(text: str, name: str, zone: tzinfo | None) -> datetime:
     except ValueError as error:
         problem = f"{name} is not a time: {text!r:.60}. {error}"
         if DAY_AND_MONTH.match(text):
-            problem += " An import takes the order from --date-order dmy or mdy (date_order)."
+            problem += " Or set " + argument("date_order", "--date-order")
+            problem += " to dmy or mdy."
         raise pyesdb.InvalidEvent(problem) from None
     if time.tzinfo is None:
         raise pyesdb.InvalidEvent(f"{name} has no zone: {text!r:.60}; append Z if it is UTC.")

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.model.error_text import named
+from pyesdb.model.error_text import argument, named
 from pyesdb.model.names import SCHEDULE_PREFIX
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.transfer.sources import SourceEvent
@@ -13,7 +13,9 @@ from pyesdb.transfer.sources import SourceEvent
 ADJUSTMENT_MAX = timedelta(minutes=5)
 """A table's times differ from the order of its ids by a transaction's length, or a clock's error.
 A larger difference means another order, or a wrong time zone."""
-DATE_TODAY = "To date the events today instead, add --no-keep-created (keep_created=False)."
+DATE_TODAY = (
+    "Or date the events today: " + argument("keep_created=False", "--no-keep-created") + "."
+)
 _SUBSCRIBED_WARNING = (
     "The target already has subscriptions. They receive these events, even if they were created to "
     "start after a later time. To skip the events, reset the subscriptions before a worker runs."
@@ -88,7 +90,7 @@ class Dating:
         try:
             created = self.times.assign(event.created)
         except pyesdb.InvalidEvent as error:
-            raise pyesdb.InvalidEvent(f"{error} Nothing was stored. {DATE_TODAY}") from None
+            raise pyesdb.InvalidEvent(f"{error} Nothing was stored. " + DATE_TODAY) from None
         if created is None:
             raise self._to_order_error(event)
         self.oldest = self.oldest or created
@@ -106,14 +108,15 @@ class Dating:
         elif newest.stream.startswith(SCHEDULE_PREFIX):
             name = newest.stream.removeprefix(SCHEDULE_PREFIX)
             problem = f"the schedule {name!r} has appended a tick at {newest.created}"
-            remedy = "Stop the workers, import into a new store, and then start them again."
+            remedy = "Stop the workers, and import into a new store."
         else:
             problem = f"store {self._store.id!r} has an event of {newest.created}"
             remedy = "Move the older events first, into a new store."
         return pyesdb.RequestError(
             f"Event {event.position} of {event.created} cannot keep its `created`, because "
             f"{problem}, and `created` never decreases. Nothing was stored. "
-            + named("has_remedy", f"{remedy} {DATE_TODAY}")
+            + named("has_remedy", f"{remedy} ")
+            + DATE_TODAY
         )
 
     def list_warnings(self) -> tuple[str, ...]:

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pyesdb
-from pyesdb.model.error_text import advice
+from pyesdb.model.error_text import advice, to_message
 
 
 class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
@@ -21,7 +21,8 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
         self.options = options
         call = "Call import_tenants(), and add" if "store_by" in options else "Add"
         arguments = ", ".join(f"{name}={value!r}" for name, value in options.items())
-        text = f"{str(self).rstrip('.')}. Nothing was stored."
+        text = to_message(self)
+        text += " Nothing was stored." if text.endswith(".") else ". Nothing was stored."
         for number, obstacle in enumerate(obstacles, 1):
             text += f" ({number}) " + obstacle
         self.args = (text + advice(f" {call} {arguments}.", "add_options"),)

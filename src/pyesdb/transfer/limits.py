@@ -125,7 +125,7 @@ class Limits:
             raise pyesdb.RequestError(
                 f"In store {self._store_id!r}, max_age would hide the event of {part.created} in "
                 f"{name!r} at once. Nothing was stored. Raise max_age, or leave out the older "
-                f"events. {DATE_TODAY}"
+                "events. " + DATE_TODAY
             )
 
     def _check(self, setting: str, limit: int | None, value: int) -> None:

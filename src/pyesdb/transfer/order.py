@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.model.error_text import named
+from pyesdb.model.error_text import SEE_ERRORS, argument, named
 from pyesdb.transfer.cells import Numbers, Row
 from pyesdb.transfer.created import CreatedTimes
 from pyesdb.transfer.export_format import EVENTS
@@ -160,8 +160,7 @@ class OrderCheck:
         position = self._layout.column_of(row.numbers.fields[2])
         remedy = (
             f"keep the rows in the order of {position}, select max({time}) OVER (ORDER BY "
-            f"{position}) AS created, and import {time} as the field `time`. That maximum needs "
-            "all rows, also in a later dump"
+            f"{position}) AS created, and import {time} as the field `time`. {SEE_ERRORS}"
         )
         raise pyesdb.InvalidEvent(f"{problem}: " + named("has_remedy", remedy))
 
@@ -196,10 +195,7 @@ def _repeated_version_error(problem: str, column: str) -> pyesdb.InvalidEvent:
 
 def _falling_version_error(problem: str, column: str, order: str) -> pyesdb.InvalidEvent:
     """Name both remedies, because sorting would scramble a file that is in its true order."""
-    remedy = (
-        f"If the file is in its true order, add --ignore-column {column} "
-        f"(ignore_columns=[{column!r}]): versions also fall if they number a schema, or if streams "
-        "were renamed or joined. "
-    )
-    sorting = f"Otherwise sort the events, in SQL with ORDER BY {order}"
-    return pyesdb.InvalidEvent(f"{problem}. " + named("has_remedy", remedy) + sorting)
+    remedy = named("has_remedy", "If the file is in its true order, add ")
+    remedy += argument(f"ignore_columns=[{column!r}]", f"--ignore-column {column}")
+    sorting = f". Otherwise sort the events: ORDER BY {order}"
+    return pyesdb.InvalidEvent(f"{problem}. " + remedy + sorting)

@@ -3,6 +3,7 @@
 # pyright: reportPrivateUsage=false
 
 import pyesdb
+from pyesdb.model.error_text import argument
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.spool import SpillingMap
 
@@ -36,7 +37,9 @@ class RepeatedIds:
         if earlier != content:
             raise pyesdb.InvalidEvent(
                 f"An earlier event of {row.stream!r} has the id {row.event.id}, but other content. "
-                "Remove one of them, or leave the ids out with --ignore-column."
+                "Remove one of them, or leave the ids out with "
+                + argument("ignore_columns", "--ignore-column")
+                + "."
             )
         self.count += 1
         return True

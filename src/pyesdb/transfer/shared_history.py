@@ -10,7 +10,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb.model.calls.queries import LoadStream, Progress, allow_stale_reads
 from pyesdb.model.erasures import ANY_TYPE, digest_type
-from pyesdb.model.error_text import named
+from pyesdb.model.error_text import SEE_ERRORS, argument, named
 from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.export_format import EVENTS
 from pyesdb.transfer.limits import find_stream
@@ -84,18 +84,13 @@ class SharedHistory:
         return info.state, self._target._ask(LoadStream(stream)).begins_at
 
     def _to_lost_error(self, event: SourceEvent, *, may_be_erased: bool) -> SourceConflict:
-        choice = "add --source NAME (source_id)"
-        if may_be_erased:
-            choice = "which may have been erased, select them with --stream and --before (select)"
-        remedy = (
-            f"To store such events, {choice}. "
-            "Add --no-keep-created (keep_created=False) if the target has newer ones. "
-            f"To leave them out, export or copy with --after {self._end} (after={self._end})."
-        )
+        state = "which may have been erased" if may_be_erased else "or has hidden it"
         return SourceConflict(
             f"Both stores have one history up to position {self._end}, but the target lacks event "
-            f"{event.position} of {event.stream or EVENTS!r}, or has hidden it. Nothing was "
-            "stored. " + named("has_remedy", remedy),
+            f"{event.position} of {event.stream or EVENTS!r}, {state}. Nothing was stored. "
+            + named("has_remedy", "To leave such events out, export or copy with ")
+            + argument(f"after={self._end}", f"--after {self._end}")
+            + f". {SEE_ERRORS}",
             source=self._name,
             position=self._end,
         )

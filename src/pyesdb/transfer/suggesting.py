@@ -5,7 +5,7 @@ from contextlib import closing, suppress
 
 import msgspec
 
-from pyesdb.model.error_text import to_message
+from pyesdb.model.error_text import argument, to_message
 from pyesdb.transfer.cells import COLUMNS_MAX, ROW_ERRORS, Cells, Item, Read, get_no_id
 from pyesdb.transfer.errors import InvalidExport
 from pyesdb.transfer.export_format import LINE_BYTES_MAX, decode_fields
@@ -17,22 +17,31 @@ _SAMPLE_ROWS = 1_000
 """So many rows are searched for obstacles. Later rows count only if they have a new key."""
 
 
+_UNESCAPED = argument("escaped=False", "--no-escaped")
 ESCAPES_CHOICE = (
-    "If MySQL or PostgreSQL's COPY wrote the file as escaped text, add --escaped (escaped=True). "
-    "If it is plain CSV, add --no-escaped (escaped=False)."
+    "If MySQL or PostgreSQL's COPY wrote the file as escaped text, add "
+    + argument("escaped=True", "--escaped")
+    + ". If it is plain CSV, add "
+    + _UNESCAPED
+    + "."
 )
 _PROBABLY_ESCAPED = (
     "The values are probably escaped, as MySQL and PostgreSQL's COPY write them. If the file is "
-    "plain CSV, use --no-escaped (escaped=False) instead."
+    "plain CSV, use " + _UNESCAPED + " instead."
 )
 
 
 def to_null_choice(layout: Layout) -> str:
     """Return the options that decide what an unquoted NULL is."""
     null = "\\N" if layout.escaped else ""
+    missing = argument("null='NULL'", "--null NULL")
+    text = argument(f"null={null!r}", f"--null '{null}'")
     return (
-        "If an unquoted NULL is a missing value, add --null NULL (null='NULL'). If it is a text, "
-        f"add --null '{null}' (null={null!r})."
+        "If an unquoted NULL is a missing value, add "
+        + missing
+        + ". If it is a text, add "
+        + text
+        + "."
     )
 
 

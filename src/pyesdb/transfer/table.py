@@ -14,7 +14,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.model.error_text import named
+from pyesdb.model.error_text import SEE_ERRORS, named
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.csv_and_json import HeaderlessFile, derive_event_id, normalise_json
@@ -28,8 +28,6 @@ from pyesdb.transfer.repeats import (
 )
 from pyesdb.transfer.sources import EventSource, SourceEvent
 from pyesdb.transfer.tracking import POSITION_MAX, advance
-
-_OTHER_TABLE = "If it is another table, give it its own source name with --source (source_id)."
 
 
 class Unsorted(Exception):
@@ -179,7 +177,7 @@ class TableDump(EventSource):
                 if counted_to <= self._cursor and unmarked.has_stored(row):
                     raise self._conflict(
                         f"the interrupted import of another dump has stored row {item.position}",
-                        f"Finish it first, by repeating it with its file. {_OTHER_TABLE}",
+                        f"Finish it first, by repeating it with its file. {SEE_ERRORS}",
                     )
                 has_late_rows = has_late_rows or position <= self._cursor
                 number = item.position if self._is_counted else position
@@ -216,7 +214,7 @@ class TableDump(EventSource):
             column = self._file.position_column
             raise self._conflict(
                 f"the file begins at {column} {lowest}, so rows may be missing",
-                f"Dump the rows with {column} >= {self._cursor}. {_OTHER_TABLE}",
+                f"Dump the rows with {column} >= {self._cursor}. {SEE_ERRORS}",
             )
 
     def begin(self) -> None:
@@ -240,7 +238,7 @@ class TableDump(EventSource):
             column = self._file.position_column
             raise self._conflict(
                 "this dump has the imported rows in another order",
-                f"Dump the rows with {column} >= {self._cursor}. {_OTHER_TABLE}",
+                f"Dump the rows with {column} >= {self._cursor}. {SEE_ERRORS}",
             )
 
     def on_stored(self, position: int) -> None:
@@ -252,8 +250,8 @@ class TableDump(EventSource):
 
     def _to_row_error(self, _: int, problem: str) -> SourceConflict:
         return self._conflict(
-            f"{problem}. A row was changed or committed late, or the query or the options differ",
-            f"Correct that, or import a complete dump into a new store. {_OTHER_TABLE}",
+            f"{problem}. A row was changed or committed late, or the query differs",
+            f"Correct that. {SEE_ERRORS}",
         )
 
     def _conflict(self, problem: str, remedy: str) -> SourceConflict:

@@ -16,7 +16,7 @@ from typing import Any, Literal
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.model.error_text import named
+from pyesdb.model.error_text import SEE_ERRORS, named
 from pyesdb.model.names import SCHEDULE_PREFIX
 from pyesdb.transfer import engine, export_format
 from pyesdb.transfer.cells import Row
@@ -387,13 +387,12 @@ class _TenantEvents(EventSource):
 
 
 def _conflict(source: str, position: int, reason: str) -> SourceConflict:
+    remedy = "Correct the file."
     if source.endswith(":rows"):
-        reason += ". Its first dump had no increasing positions above 0, so each must have all rows"
+        remedy = "Its first dump had no increasing positions, so each must have all rows."
     return SourceConflict(
         f"The tenant was imported before, up to {position} or further ({source!r}), but {reason}. "
-        "A row was changed or committed late, or the query or the options differ. Nothing was "
-        "stored. "
-        + named("has_remedy", "Correct the file, or remove this store and import a complete dump."),
+        "Nothing was stored. " + named("has_remedy", f"{remedy} {SEE_ERRORS}"),
         source=source,
         position=position,
     )

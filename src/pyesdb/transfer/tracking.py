@@ -9,6 +9,7 @@ from contextlib import suppress
 from hashlib import blake2b
 
 import pyesdb
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.export_format import EarlierSource, source_of
 from pyesdb.transfer.sources import EventSource, SkippedEvent
@@ -113,11 +114,10 @@ class ReusedPositions:
             if event.id == skipped.id:
                 return
         raise SourceConflict(
-            f"The source was restored, and the target lacks its event at position "
-            f"{skipped.position}, which {self._source_id!r} counts as stored. Nothing was stored. "
-            "Transfer under a new source name: the events after position "
-            f"{known} if the restore has lost transferred events, and otherwise those after "
-            f"{skipped.position}.",
+            "The source was restored, and the target lacks its event at position "
+            f"{skipped.position}. Nothing was stored. Transfer under a new source name: the events "
+            f"after position {known} if the restore has lost transferred events, and otherwise "
+            f"those after {skipped.position}.",
             source=self._source_id,
             position=skipped.position,
         )
@@ -176,8 +176,7 @@ def _lost_events_error(earlier: EarlierSource, recorded: int) -> SourceConflict:
     return SourceConflict(
         f"The target has the events of {earlier.source!r} up to position {recorded}, but this "
         f"source was restored or copied from that store at position {earlier.position}. Nothing "
-        "was stored. Use a new target, or keep those events and add the source's own: copy or "
-        f"export once with only the events after position {earlier.position}.",
+        f"was stored. Use a new target. {SEE_ERRORS}",
         source=earlier.source,
         position=earlier.position,
     )

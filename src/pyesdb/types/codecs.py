@@ -191,7 +191,7 @@ class Codec:
                 version,
                 f"{_describe(event)} has schema_version {version}, and {name_of(self.cls)} is "
                 f"registered at version {self.version}: newer code wrote it; read it with that "
-                "code, or register the newer class. The event's data is in event.data",
+                "code, or register the newer class.",
             )
             newer.retryable = True
             raise newer
@@ -200,18 +200,17 @@ class Codec:
     def _read_error(
         self, event: RecordedEvent, stored_version: int | None, error: Exception
     ) -> InvalidEvent:
-        reason = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
-        advice = "Correct the class or its upcasters; the"
         if isinstance(error, (RenamedField, SkippedUpcaster)):  # these have their own advice
-            reason = str(error)
-            advice = "The"
+            text = f"{_describe(event)} cannot be decoded: {error}."
+            return _invalid_event_error(event, stored_version, text)
+        reason = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
         version = "" if stored_version is None else f" with schema_version {stored_version}"
         return _invalid_event_error(
             event,
             stored_version,
             f"{_describe(event)}{version} cannot be decoded as a {name_of(self.cls)} of version "
-            f"{self.version}: {reason.rstrip('.')}. {advice} stored data is in event.data, and "
-            "event.json() decodes it without the class",
+            f"{self.version}: {reason.rstrip('.')}. Correct the class or its upcasters; the stored "
+            "data is in event.data.",
         )
 
 
@@ -226,9 +225,8 @@ def no_class_error(event: RecordedEvent) -> InvalidEvent:
 def advise_on_missing_class(name: str) -> str:
     """Return the end of each message about a type that is neither registered nor admitted."""
     return (
-        "A state that overlooks such an event may be wrong, so nothing was stored. If a newer "
-        "release wrote it, retry with that release. Otherwise register its class, or call "
-        f"EventTypes.untyped({name!r}), so that evolve gets it as a RecordedEvent."
+        "Nothing was stored. If a newer release wrote it, retry with that release. Otherwise "
+        f"register its class, or call EventTypes.untyped({name!r})."
     )
 
 

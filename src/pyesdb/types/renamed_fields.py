@@ -46,8 +46,7 @@ def check_fields(
         defaulted = ", ".join(map(repr, sorted(comparison.defaulted_names)))
         raise RenamedField(
             f"the class ignores the field {', '.join(map(repr, ignored))}, and uses the default of "
-            f"{defaulted}. If the field was renamed, raise the type's version, and rename the "
-            "field in an upcaster. If its value is not needed, register the class with "
+            f"{defaulted}. After a rename, add a version and an upcaster. Otherwise register with "
             f"ignore={sorted({*ignore, *ignored})}"
         )
 

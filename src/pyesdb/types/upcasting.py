@@ -119,14 +119,13 @@ def describe_skipped_upcaster(old: Name, names: list[Name]) -> str:
     if not skipped:
         return ""
     new, start = skipped[0]
-    advice = f"register {old.name!r} with version={new.version}, too"
+    advice = f"Register {old.name!r} with version={new.version}, too"
     if start < old.version:  # the two names count their versions differently
         advice = (
-            f"register {old.name!r} with version={old.version + 1}, and decorate the same "
-            f"function with upcast({old.name!r}, from_version={old.version}), too"
+            f"Register {old.name!r} with version={old.version + 1}, and decorate that function "
+            f"with upcast({old.name!r}, from_version={old.version})"
         )
     return (
         f"it would be read without the upcaster {get_function_name(new.upcasters[start])} of "
-        f"{new.name!r} from version {start}, although both are names of one class. To convert it, "
-        f"{advice}. If it needs no conversion, let that upcaster return such data unchanged"
+        f"{new.name!r} from version {start}. {advice}"
     )

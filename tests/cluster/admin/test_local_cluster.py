@@ -106,8 +106,8 @@ def test_without_nats_server_no_node_starts_and_the_error_says_how_to_get_it(
     assert answer.code == 2
     message = json.loads(answer.err)["message"]
     assert message.startswith("A cluster needs the program nats-server")
-    for command in "apt install", "brew install", "pip install":
-        assert f"`{command} nats-server" in message
+    assert "`apt install nats-server`" in message
+    assert message.endswith("set PYESDB_NATS_SERVER to its path. See docs/reference/errors.md.")
     assert list(tmp_path.glob("*.log")) == []
 
 

@@ -160,7 +160,7 @@ def test_an_old_nats_server_is_refused(tmp_path: Path, monkeypatch: pytest.Monke
     answer = run_here("serve", "--data", str(tmp_path / "data"), *options)
     assert answer.code == 2
     assert "is nats-server v2.11.4, which can lose acknowledged events: install" in answer.err
-    assert "of one from https://github.com/nats-io/nats-server/releases" in answer.err
+    assert "or set PYESDB_NATS_SERVER to its path" in answer.err
 
 
 @pytest.mark.usefixtures("program")

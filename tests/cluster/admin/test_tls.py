@@ -44,7 +44,7 @@ def test_a_node_refuses_to_start_with_a_certificate_that_other_nodes_would_rejec
     good = authority.sign("good")
     check_tls(Tls(*good, authority.ca), "127.0.0.1")
     for refused, why in (
-        (Tls(*good, None), "unable to get local issuer.*--tls-ca names another"),
+        (Tls(*good, None), "unable to get local issuer.*the authorities of this system"),
         (Tls(*authority.sign("elsewhere", "DNS:b"), authority.ca), "not valid for '127.0.0.1'"),
         (Tls(*authority.sign("server", uses="serverAuth"), authority.ca), "purpose.*for servers"),
         (Tls(good[0], good[0], authority.ca), "as PEM files"),
@@ -83,7 +83,7 @@ def test_certificates_are_checked_strictly(
 ) -> None:
     authority = Authority(tmp_path / "lax", has_key_usage=has_key_usage)
     tls = Tls(*authority.sign("a", more=more), authority.ca)
-    with pytest.raises(RequestError, match=rf"{why}.*needs keyUsage=keyCertSign"):
+    with pytest.raises(RequestError, match=rf"{why}.*See docs/reference/errors\.md"):
         check_tls(tls, "127.0.0.1")
     (warning,) = check_tls(tls, "127.0.0.1", is_alone=True).warnings
     assert why in warning

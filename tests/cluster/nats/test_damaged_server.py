@@ -80,7 +80,7 @@ def test_damaged_data_is_kept_until_it_can_be_replaced(
     assert caplog.text.count("Nothing was deleted") == 1
     with monkeypatch.context() as patch, server._process_lock:
         patch.setattr(supervisor, "START_S", 0.0)
-        with pytest.raises(Fault, match=r"Node b does not answer.* move .* out of its directory"):
+        with pytest.raises(Fault, match=r"Node b does not answer.* Start all nodes\. See"):
             server.wait_until_started()
 
     guard.side_effect = None

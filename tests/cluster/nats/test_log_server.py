@@ -380,5 +380,5 @@ def test_the_data_of_a_single_server_is_refused_in_a_larger_cluster(make: Make) 
     server = make(one())
     server.start()
     server.stop()
-    with pytest.raises(InvalidConfig, match=r"with one node, .*: delete .*cluster recover"):
+    with pytest.raises(InvalidConfig, match=r"with one node, .* as before.*cluster add"):
         make(three()).start()

@@ -239,5 +239,5 @@ def test_rekeying_in_a_cluster_is_refused_with_the_advice_to_copy_the_store(keye
     keyed.keys["a"]["shop"] = f"{OTHER_KEY} {SHOP_KEY}"
     with status.served(keyed) as url, pyesdb.open(url) as client:
         for db in keyed.databases[0], client:
-            with pytest.raises(RequestError, match=r"keeps its key.*pyesdb store copy"):
+            with pytest.raises(RequestError, match=r"keeps its key.*copy the store to that id"):
                 encryption.rekey_store(db, "shop")

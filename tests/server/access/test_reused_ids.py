@@ -207,7 +207,7 @@ def test_a_program_that_creates_its_store_again_is_told_to_use_a_pattern(
 
     with serving(local) as server:
         begin_test(token := add_token(local, "tests", "ci"))
-        with pytest.raises(pyesdb.ConflictError, match=r"pattern, such as 'ci\*'"):
+        with pytest.raises(pyesdb.ConflictError, match=r"rotate that token.*errors\.md"):
             begin_test(token)
         operations.remove_token(local, "tests")
         token = add_token(local, "tests", "ci*")

@@ -321,7 +321,7 @@ def test_every_run_reports_the_streams_that_differ(old: FakeKurrent, store: pyes
     )
     assert done.differing == 4
     assert run(store, in_use=True).warnings[:3] == done.warnings[:3]
-    with pytest.raises(transfer.SourceConflict, match=r"Stream 'ahead' differs.+--in-use"):
+    with pytest.raises(transfer.SourceConflict, match=r"Stream 'ahead' differs.+in_use=True"):
         run(store)
 
 

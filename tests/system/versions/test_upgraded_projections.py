@@ -84,7 +84,7 @@ def test_a_raised_version_keeps_the_totals_of_scavenged_events(kit: Kit, run_old
     kit.store.delete_stream("a")
     kit.store.scavenge()
     totals = declare(owns=True, version=1)
-    with pytest.raises(RebuildRefused, match="use --accept-loss totals"):
+    with pytest.raises(RebuildRefused, match=r"use accept_loss\(\)"):
         work(kit, totals)
     assert totals.accept_loss("s", kit.target)
     run_old(1)

@@ -46,6 +46,7 @@ from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import open_file
 from pyesdb.model.calls.administration import UpdateStore
 from pyesdb.model.commands import Command
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.wording import abridge
@@ -316,8 +317,7 @@ def check_no_stores(
 def _has_stores_error(base: Path) -> InvalidConfig:
     return InvalidConfig(
         f"The cluster has stores already, so it cannot take over the stores of {base}. Start all "
-        "other nodes with empty directories. Alternatively, import the stores with `pyesdb store "
-        "backup` and `pyesdb store restore`, and start this node with an empty directory."
+        f"other nodes with empty directories. {SEE_ERRORS}"
     )
 
 

@@ -265,9 +265,9 @@ class Membership:
         if self.saved.is_foreign:
             raise InvalidConfig(
                 f"Node {node} has started alone with a new database, but other nodes run the "
-                f"cluster {name}, and list this node. Save any events that it has taken: `pyesdb "
-                f"store backup --all --dir BACKUPS --data {self._base}`. Then start it with an "
-                "empty directory, and with all members in --nodes."
+                f"cluster {name}. Save its events: `pyesdb store backup --all --dir BACKUPS --data "
+                f"{self._base}`. Then start it with an empty directory, and all members in "
+                "--nodes."
             )
         if self._view.is_removed:
             raise InvalidConfig(

@@ -27,6 +27,7 @@ from pyesdb.cluster.nats.process import CONFIGURATION
 from pyesdb.cluster.private_files import write_private
 from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.sqlite.locks import LockFile
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig
 from pyesdb.platform.files import remove_tree, rename
 from pyesdb.platform.processes import describe_command
@@ -108,9 +109,8 @@ class ServerData:
         if keeps_streams and settings.is_alone and not is_alone:
             raise InvalidConfig(
                 f"The cluster {self._cluster.name} was started with one node, and the logs of a "
-                f"single node cannot be replicated to others: delete {self._folder}, start all "
-                "nodes, then create new logs with `pyesdb cluster recover`. Or start it as before, "
-                "then run `pyesdb cluster add`."
+                "single node cannot be replicated to others. Start it as before, then run `pyesdb "
+                f"cluster add`. {SEE_ERRORS}"
             )
         if keeps_streams and settings.is_alone is False and is_alone:
             raise InvalidConfig(

@@ -18,6 +18,7 @@ from pyesdb.cluster.nats.connection import to_epoch_us
 from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.replies import JetStreamState, RaftGroup, Routes
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
@@ -168,9 +169,7 @@ class ServerGroup:
         size, leader = state.meta_cluster.cluster_size, state.meta_cluster.leader
         return (
             f"{prefix}all are connected; their group has {size} servers and "
-            f"{f'the leader {leader}' if leader else 'no leader'}. See {log}. If most nodes "
-            "have lost their logs, `pyesdb cluster recover` makes new ones. If no node has stores "
-            f"yet, stop all and delete the directory {log.parent.name} of each"
+            f"{f'the leader {leader}' if leader else 'no leader'}. Check {log}. {SEE_ERRORS}"
         )
 
 

@@ -39,6 +39,7 @@ from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch
 from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.access import Secret
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.model.errors import Fault, InvalidConfig, LeaderUnavailable, PyesdbError
 from pyesdb.platform.processes import DETACHED
 from pyesdb.platform.signals import request_reload
@@ -411,9 +412,8 @@ class LogServer:
     def _report_damage(self, damage: str, obstacle: PyesdbError) -> None:
         message = (
             f"The logs of this node are damaged ({damage}), and it cannot copy them from other "
-            f"nodes: {str(obstacle).rstrip('.')}. Nothing was deleted. Start all nodes. If this "
-            f"error remains, stop this node, move {self.folder} out of its directory, start it, "
-            "and follow `pyesdb cluster status`. Keep its stores."
+            f"nodes: {str(obstacle).rstrip('.')}. Nothing was deleted. Start all nodes. "
+            f"{SEE_ERRORS}"
         )
         if message != self._damage:
             self._damage = message

@@ -25,6 +25,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.catalog import mark_outdated
 from pyesdb.engine.store.reading import answers
 from pyesdb.model.calls.administration import ListTokens
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.model.errors import PyesdbError, StoreFailed, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState
@@ -106,13 +107,9 @@ class CatalogWatch:
         if health.log_state is State.DIVERGED:
             directory = shlex.quote(str(node.base))
             return StoreFailed(
-                "The catalog of this node has another history than its log, so the node may have "
-                "stores and events that no other node has. Nothing was deleted. If most nodes "
-                "serve clients, save the stores in a new directory with "
-                f"`pyesdb store backup --all --dir BACKUPS --data {directory}`, "
-                "then start the node with an empty directory. Otherwise keep "
-                "all directories: stop all nodes, move `log` out of each node's directory, start "
-                "the nodes, and run `pyesdb cluster recover`."
+                "The catalog of this node has another history than its log, so only this node may "
+                "have some events. Nothing was deleted. First save them in a new directory: "
+                f"`pyesdb store backup --all --dir BACKUPS --data {directory}`. {SEE_ERRORS}"
             )
         return health.stop_error
 

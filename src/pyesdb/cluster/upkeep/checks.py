@@ -16,6 +16,7 @@ from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.calls.administration import DescribeCluster, ListLogServers
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
@@ -176,8 +177,8 @@ def build_duplicate_error(node: str, hosts: Iterable[str] = ()) -> InvalidConfig
     """Return the error for a node whose name is already in use."""
     return InvalidConfig(
         f"Another node with the name {node} runs{_to_origin(hosts)} and is connected to the "
-        "cluster, so this node does not start. Stop the other node and its nats-server first, or "
-        "start this node with its own --node and an empty directory."
+        "cluster, so this node does not start. Stop the other node and its nats-server first. "
+        f"{SEE_ERRORS}"
     )
 
 

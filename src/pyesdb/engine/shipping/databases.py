@@ -226,7 +226,11 @@ def find_earlier_folder(url: str, index: Index, at: int) -> str:
     if not (folders and times) or at >= (lineage.started or min(times)):
         return ""
     if not any(folder.has_url(url) for folder in folders):
-        raise _earlier_folder_error(source, "That backup is at another URL.")
+        raise _earlier_folder_error(
+            source,
+            "That backup is at another URL. To read it without the later purges, redactions and "
+            f"revocations of tokens, specify --from URL --database {source}.",
+        )
     return source if source in list_ids(url) else ""
 
 
@@ -259,8 +263,7 @@ def _select_erased(index: Index, ids: Collection[str]) -> set[str]:
 def _earlier_folder_error(source: str, reason: str) -> RequestError:
     return RequestError(
         f"That time is before this database was restored from database {source}. {reason} Nothing "
-        "was restored. To read that backup without the later purges, redactions and revocations of "
-        f"tokens, specify --from URL --database {source}."
+        "was restored."
     )
 
 

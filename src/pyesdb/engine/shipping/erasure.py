@@ -273,9 +273,8 @@ def _probe(folder: BackupFolder) -> list[str]:
 def _describe_copy(node: Node) -> str:
     url = shlex.quote(control.bucket_url(node))
     return (
-        "The bucket is not erased, because this directory may be a copy of the one that backs up "
-        f"to it. If it is the original, run `pyesdb backup ship {url} --once`. In a copy, run "
-        "`pyesdb backup stop`."
+        "The bucket is not erased, because this directory may be a copy. If it is the original, "
+        f"run `pyesdb backup ship {url} --once`. In a copy, run `pyesdb backup stop`."
     )
 
 

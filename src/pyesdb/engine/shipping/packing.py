@@ -18,6 +18,7 @@ from pyesdb.engine.shipping.report import Confirmation
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.journal import Record
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.platform.files import OVERWRITE, replace_file, write_synced
 from pyesdb.runtime.telemetry.clock import now_us
@@ -172,14 +173,13 @@ class PackWriter:
             if self._node.replication:
                 raise InvalidConfig(
                     "Another directory has backed up under this node's name, so this one does not. "
-                    "A node from a disk snapshot resumes after its start, once most nodes of its "
-                    "cluster back up. If this cluster is a copy, or has lost entries, or a store's "
-                    "backup has a new gap, give all its nodes a new URL."
+                    "A node from a disk snapshot resumes once most nodes back up. If this cluster "
+                    f"is a copy, give all nodes a new URL. {SEE_ERRORS}"
                 )
             raise InvalidConfig(
                 "Another copy of this database has backed up to the bucket, so this directory does "
-                "not. If this one is the copy, give it a new URL. Otherwise stop the copy, and "
-                "run `pyesdb backup ship URL --once --take-back` here, which deletes nothing."
+                "not. If this one is the copy, give it a new URL. Otherwise stop the copy, and run "
+                "`pyesdb backup ship URL --once --take-back` here."
             )
 
     def confirm(self, time: int) -> None:

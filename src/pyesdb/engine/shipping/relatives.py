@@ -14,6 +14,7 @@ from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError, open_bucke
 from pyesdb.engine.shipping.databases import list_ids
 from pyesdb.engine.shipping.view import HEADER_BYTES, BucketView, has_lost_log
 from pyesdb.model.backup_folders import BackupFolder, Lineage
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.model.errors import AccessDenied, PyesdbError
 
 
@@ -112,8 +113,7 @@ def describe_splits(
             if relative and (fact := _describe_split(relative, own, lineage, since)):
                 notices.append(
                     f"Database {folder.database} {fact}. Both may be in use, and their data may "
-                    "differ. Stop the one that you do not need and delete its folder, or move it "
-                    "to another URL."
+                    f"differ. Move one of them to another URL. {SEE_ERRORS}"
                 )
     return tuple(notices)
 

@@ -11,6 +11,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.model.access import mask_secrets
+from pyesdb.model.losses import to_status_text
 from pyesdb.projections.checkpoints.skips import Skip
 from pyesdb.projections.errors import HandlerFailed, RebuildRefused
 from pyesdb.projections.read_models.interface import is_outage
@@ -52,8 +53,8 @@ def encode_failure(failure: KnownFailure | None) -> str | None:
 
 
 def describe_error(error: BaseException) -> str:
-    """Return the type and the text of an error, without secrets or lone surrogates."""
-    text = mask_secrets(f"{type(error).__name__}: {error}")
+    """Return an error's type and text for operators, without secrets or lone surrogates."""
+    text = mask_secrets(f"{type(error).__name__}: {to_status_text(error)}")
     return text[:ERROR_CHARS].encode(errors="replace").decode()
 
 

@@ -210,8 +210,8 @@ class WaitCall:
                 end = "" if self._needed else await self._explain_end(position)
                 if row is not None and row.history != self._history:
                     raise self._set_back_error(row, timeout_s, end)
-                delay = await self._explain_delay(row, position)
-                advice = f"{end} {delay}".strip() or "Check that it runs, or wait again."
+                cause = end or await self._explain_delay(row, position)
+                advice = cause or "Check that it runs, or wait again."
                 raise self._deadline_error(row, gap, position, timeout_s, advice) from gap
             if problem := self._opened.model.wait_problem:
                 raise pyesdb.RequestError(
@@ -277,22 +277,19 @@ class WaitCall:
     def _set_back_error(
         self, row: CheckpointRow, limit: float, end: str
     ) -> pyesdb.DeadlineExceeded:
-        advice = (
-            "After a restore with `replace` or a purge, a worker does that by itself, so check "
-            "that one runs. Otherwise rebuild() this store."
-        )
+        advice = end or "Check that a worker runs, or rebuild() this store."
         if row.failure is not None:
-            advice += f" Its last attempt has failed with {row.failure.error}"
+            advice = f"Its last attempt has failed with {row.failure.error}"
         return pyesdb.DeadlineExceeded(
             f"Store {self._origin.id!r} was set back or created again, and projection "
-            f"{self._name!r} was not rebuilt within {limit:g} s. {advice} {end}".strip()
+            f"{self._name!r} was not rebuilt within {limit:g} s. {advice}"
         )
 
     async def _explain_delay(self, row: CheckpointRow | None, position: int) -> str:
         if row is None:
             return (
-                "Check that a worker serves this store and writes to this read model. If it cannot "
-                "open or set up the read model, the error is in its log and in Worker.status()."
+                "Check that a worker serves this store and writes to this read model. Its log and "
+                "Worker.status() show any error."
             )
         if await is_replaying(self._call):
             return "A rebuild or a check of this store is running. Wait until it has ended."

@@ -139,9 +139,9 @@ class Replay:
 
     def _warn_of_long_rebuild(self, position: int, head: int) -> None:
         log.warning(
-            "The rebuild of projection %r for store %r is at %d of %d, in one long transaction. "
-            "With atomic=False (--no-atomic), a rebuild commits in batches, which is faster for "
-            "totals in PostgreSQL and lets other writers use SQLite.",
+            "The rebuild of projection %r for store %r is at %d of %d, in one long transaction. A "
+            "rebuild that is not atomic commits in batches, which is faster for totals in "
+            "PostgreSQL and lets other writers use SQLite.",
             *(self._call.name, self._call.store_id, position, head),
         )
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from weakref import WeakKeyDictionary
 
 import pyesdb
+from pyesdb.model.losses import SEE_ERRORS
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.drivers.statement_tables import (
     Name,
@@ -135,9 +136,8 @@ async def _refuse(declared: BaseProjection, model: ReadModel, names: list[Name])
         raise pyesdb.RequestError(
             f"The handlers of projection {declared.name!r} read table {table}, which projection "
             f"{owners[table]!r} owns, so their changes were rolled back. That table may be behind "
-            "or ahead of an event, and a rebuild would give other rows. Keep a look-up table in "
-            f"projection {declared.name!r}: handle its events there too, and declare it with "
-            f"`owns`. If any state of the table will do, add `also_reads({table!r})`."
+            f"or ahead of an event. Keep a look-up table in projection {declared.name!r}. "
+            f"{SEE_ERRORS}"
         )
 
 

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import cast
 
 import pyesdb
+from pyesdb.model.losses import SEE_ERRORS
 from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow
 from pyesdb.projections.checkpoints.losses import Losses, describe_tables
 from pyesdb.projections.checkpoints.table import TABLE
@@ -64,12 +65,9 @@ async def find_tables(model: ReadModel, names: set[str]) -> set[str]:
 def advise_declaring(tables: list[str]) -> str:
     """Return the end of an error about undeclared tables."""
     return (
-        f"{describe_tables(tables)}, which the projection does not declare. If the events give all "
-        f"of a store's rows there, add `owns({tables[0]!r}, store=...)`. Each rebuild then DELETES "
-        "these rows, so they need no `reset` hook. For a log or a shared list, whose rows stay and "
-        f"are written again, add `also_writes({tables[0]!r})`. A schema for each tenant, row "
-        "security and a divided table need `also_writes` and a `reset` hook. An outbox belongs in "
-        "a consumer."
+        f"{describe_tables(tables)}, which the projection does not declare. Add "
+        f"`owns({tables[0]!r}, store=...)` if rebuilds may DELETE its rows, otherwise "
+        f"`also_writes({tables[0]!r})`."
     )
 
 
@@ -87,7 +85,7 @@ async def refuse_undeclared(declared: BaseProjection, model: ReadModel, writes: 
     if tables := sorted(undeclared):
         raise pyesdb.RequestError(
             f"A batch of projection {declared.name!r} was rolled back. It writes "
-            f"{advise_declaring(tables)}"
+            f"{advise_declaring(tables)} {SEE_ERRORS}"
         )
 
 
@@ -142,7 +140,7 @@ class InsertCheck:
                 f"A batch of projection {self._checkpoint.name!r} was rolled back. It writes rows "
                 f"of table {stray.listed} that lack the value {stray.value!r:.60} of store "
                 f"{self._checkpoint.store_id!r}, so no rebuild or purge would find them. Correct "
-                f"the handlers, or pass a function as value= to {stray.declaration.line}."
+                f"the handlers, or the value= of {stray.declaration.line}."
             )
         self._ownership.proven.update(table.declaration for table in filled)
         self._ownership.observed_types |= self._types
@@ -192,8 +190,8 @@ async def run_first_reset(
         raise pyesdb.RequestError(
             f"The `reset` hook of projection {declared.name!r} was rolled back, because it changes "
             f"rows of {describe_tables(sorted(tables))} before the first event of store "
-            f"{store_id!r}. It runs for each new store, so let it delete only that store's data, "
-            "or replace it with `owns`. If these rows are that store's, rebuild the store."
+            f"{store_id!r}. It runs for each new store, so let it delete only that store's data. "
+            f"{SEE_ERRORS}"
         )
     if cleared:
         await handlers.run_hook(hook, "reset", store_id)

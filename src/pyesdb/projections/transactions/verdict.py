@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.model.erasures import ErasureTimes, find_erasure_times
+from pyesdb.model.losses import SEE_ERRORS, mark_remedy
 from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History, Release
 from pyesdb.projections.checkpoints.losses import NEVER_ERASED, WAS_ERASED, Losses
 from pyesdb.projections.checkpoints.selections import Selection, Use
@@ -269,13 +270,12 @@ def find_changed_code(declared: BaseProjection, row: CheckpointRow) -> HandlersC
     name = declared.name
     if not declared.trial.has_stop(trial):
         return None
-    options = f"{name} --store {row.release.store}"
     return HandlersChanged(
         f"Projection {name!r} has stopped in store {row.release.store!r}. Its code has changed, "
-        f"and a replay gives other rows in {trial.difference}. Either the rows were edited or "
-        "pruned, or the handlers now compute other values. To keep the rows and continue, use "
-        f"--accept-loss {options} (accept_loss()). To see all differences, use --check {options} "
-        "(check()). To replace the rows and any edits, raise its `version`.",
+        f"and a replay gives other rows in {trial.difference}. Unless the rows were edited or "
+        "pruned, raise its `version`. To see all differences, use "
+        + mark_remedy("check()", name, row.release.store)
+        + f". {SEE_ERRORS}",
         projection=name,
         store=row.release.store,
     )

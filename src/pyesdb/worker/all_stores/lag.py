@@ -257,7 +257,7 @@ async def _measure_consumer(
         error = f"A tick has failed, and is retried: {info.retries[0].reason}"
     parked = 0 if info is None else info.parked
     if skipped:
-        text = f"{skipped} {error}" if error else skipped
+        text = " ".join(filter(None, (skipped, error)))
         return StoreLag(store.id, plan.name, lag, error=text, loss="skipped", parked=parked)
     return StoreLag(store.id, plan.name, lag, error=error, parked=parked) if lag or error else None
 

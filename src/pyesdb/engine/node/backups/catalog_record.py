@@ -131,6 +131,6 @@ def read(directory: Path, database: str) -> CatalogRecord | None:
 def _damage_error(path: Path, reason: str) -> Corrupt:
     return Corrupt(
         f"The record of templates and access tokens, {path}, is damaged ({reason}). Nothing was "
-        "restored. Replace the file with an intact copy. Alternatively, move the file away to "
-        "restore only the stores, and add access tokens before you start a server."
+        "restored. Replace the file with an intact copy. Without that file, only the stores are "
+        "restored, so add access tokens afterwards."
     )

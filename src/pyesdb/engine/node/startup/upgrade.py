@@ -34,6 +34,7 @@ from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.copied_directory import CopyCheck
 from pyesdb.engine.store.offline import commit
 from pyesdb.model.commands import RaiseMachine, catalog_command
+from pyesdb.model.error_text import SEE_ERRORS
 from pyesdb.model.errors import DatabaseLocked
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform.processes import describe_command
@@ -89,10 +90,9 @@ def _in_use_error(node: Context, lock: LockFile) -> DatabaseLocked:
     subject = f"process {names} has" if len(pids) == 1 else f"processes {names} have"
     process = describe_process()
     return DatabaseLocked(
-        f"{node.base} was written by an older release and must be upgraded before this release can "
-        f"write to it, but {subject} it open. Nothing was changed. Stop all processes that use the "
-        "directory, then start them with the new release; or open with read_only=True, which needs "
-        "no upgrade.",
+        f"{node.base} was written by an older release and must be upgraded, but {subject} it open. "
+        "Nothing was changed. Stop all processes that use the directory, then start them with the "
+        f"new release. {SEE_ERRORS}",
         pid=pids[0],
         host=process.host,
         command=describe_command(pids[0]),

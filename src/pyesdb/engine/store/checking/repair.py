@@ -130,9 +130,9 @@ def _repair(path: Path, *, read_only: bool) -> PageVerdict:
     other_programs.write_checksums(path, mismatches)
     other_programs.write_checksums(path, evidence_page)
     logger.warning(
-        "%s: another SQLite program wrote %d pages without their checksums. The data was "
-        "verified as intact, and the checksums were written. To avoid this, open the file of a "
-        "store read-only (file:...?mode=ro), use the command line (pyesdb read), or open a backup.",
+        "%s: another SQLite program wrote %d pages without their checksums. The data was verified "
+        "as intact, and the checksums were written. To avoid this, open the file of a store "
+        "read-only (file:...?mode=ro).",
         path,
         len(mismatches) + len(evidence_page),
     )

@@ -89,7 +89,7 @@ def _explain_end(process: SqlProcess, cpu_s: float) -> PyesdbError:
             f"The statement was stopped after {cpu_s:g} s of CPU time. Let it read fewer "
             "events: add a condition on `position`, `stream` or `type`. The owner of a directory "
             "or an administrator can also raise the limit with "
-            + named("cpu_time", "`cpu_time` (--cpu-time)")
+            + named("cpu_time", "`cpu_time`")
             + ".",
             retryable=False,
         )
