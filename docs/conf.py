@@ -34,8 +34,15 @@ default_role = "code"
 nitpicky = True  # a link to an unknown Python name is a warning
 
 MOVED = {
+    "howto/dcb": "howto/appending#conditions-across-streams",
+    "howto/following": "howto/reading#follow-a-store",
+    "howto/litestar": "howto/fastapi#litestar",
+    "howto/load-balancer": "howto/deploy-server#load-balancer",
     "howto/measuring": "operating#measure-the-speed",
+    "howto/processes": "howto/deploy-server#processes-and-threads",
     "howto/scheduled": "howto/many-stores#clean-up-on-a-schedule",
+    "howto/snapshots": "howto/decisions#long-streams",
+    "reference/large-stores": "reference/limits#costs-in-a-large-store",
 }
 """Each released page that has joined another page, and the page and section that replace it."""
 

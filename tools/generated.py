@@ -98,6 +98,22 @@ _INNER = {
 """What nobody runs into, or what another page says."""
 
 
+_LARGE_STORES = """## Costs in a large store
+
+Appends, conditions and short reads use indexes, so they slow down only gradually as a store grows.
+These operations read or write the whole store, so their time is proportional to its size:
+
+- `verify`, a backup, a restore and `copy_store`
+- an export, an import, and a read or an SQL query of all events
+- the [rewrite](../howto/retention.md#free-the-space) that ends a scavenge, and erases deleted or
+  redacted data
+
+A store takes no writes during its rewrite. To estimate that pause, divide the size of the store's
+file by the [measured speed](benchmarks.md#operations-on-a-whole-store). A busy machine or a slow
+disk lengthens it, so the estimate of `pyesdb store scavenge --rewrite` assumes a lower speed.
+"""
+
+
 def _limits() -> dict[str, str]:
     """Every constant of pyesdb.model.limits, and the text below it or below the next one."""
     from pyesdb.model import limits
@@ -132,16 +148,21 @@ def limits_page() -> str:
         "| limit | value | beyond it | why |",
         "|---|---|---|---|",
     ]
+    previous = ""
     for name, (shown, error) in _LIMITS.items():
         raised = f"[{error}](errors.md#{error.lower()})" if error[0].isupper() else error
-        cells = [shown, _value(name, getattr(limits, name)), raised, why[name]]
+        reason = "As above." if why[name] == previous else why[name]
+        previous = why[name]
+        cells = [shown, _value(name, getattr(limits, name)), raised, reason]
         lines.append(f"| {' | '.join(cells)} |")
-    lines += ["", "Generated from `pyesdb.model.limits` by `tools/generated.py`."]
+    lines += ["", _LARGE_STORES, "Generated from `pyesdb.model.limits` by `tools/generated.py`."]
     return "\n".join(lines) + "\n"
 
 
 _OPTION = re.compile(r"\n  --.*(?:\n {4,}.*)*")
 """An option in a command's help, with its continuation lines."""
+_FLAGS = re.compile(r"\n  (--[\w-]+(?:(?: /|,) --[\w-]+)*)")
+"""The spellings of an option, such as `--frozen / --no-frozen`."""
 
 
 def _commands(command: click.Command, path: str) -> Iterator[tuple[str, str]]:
@@ -155,17 +176,50 @@ def _commands(command: click.Command, path: str) -> Iterator[tuple[str, str]]:
             yield from _commands(below, f"{path} {name}")
 
 
+_USUAL_OPTIONS = ["--data", "--url", "--config", "--json"]
+"""The options of `pyesdb` itself that most commands take."""
+
+
 def _name_common_options(text: str, help_of_root: str) -> str:
-    """A command's help, in which one line names the options that it shares with `pyesdb`."""
+    """A command's help, in which at most one line names the options of `pyesdb` itself."""
     common = [option.split() for option in _OPTION.findall(help_of_root)]
     names: list[str] = []
     for option in _OPTION.findall(text):
         if (words := option.split()) in common:
             text = text.replace(option, "")
             names.append(words[0].rstrip(","))
-    text = re.sub(r"\n\nOptions:(?!\n  -)", "", text)
     names.remove("--help")
-    return f"{text}\n\nCommon options: {', '.join(names)}" if names else text
+    text, is_group = re.subn(r"\n\nCommands:(\n  .*)+", "", text)  # their sections follow
+    text = re.sub(r"\AUsage: [a-z -]+ \[OPTIONS\]( COMMAND \[ARGS\]\.\.\.)?\n\n", "", text)
+    if names == _USUAL_OPTIONS or (is_group and not names):
+        return text
+    if set(names) == {*_USUAL_OPTIONS, "--store"}:
+        return f"{text}\n\nIt takes --store."
+    return f"{text}\n\nCommon options: {', '.join(names) or 'none'}"
+
+
+def _name_repeated_options(helps: dict[str, str]) -> dict[str, str]:
+    """The help of each command, in which one line names the options of an earlier command.
+
+    A single repeated option keeps its description, which is hardly longer than that line.
+    """
+    first_users: dict[tuple[str, ...], str] = {}
+    shortened: dict[str, str] = {}
+    for path in sorted(helps, key=lambda path: path != "pyesdb read"):  # it explains selectors
+        text = helps[path]
+        options_by_user: dict[str, list[str]] = {}
+        for option in _OPTION.findall(text):
+            user = first_users.setdefault(tuple(option.split()), path)
+            options_by_user.setdefault(user, []).append(option)
+        for user, options in options_by_user.items():
+            if user == path or len(options) == 1:
+                continue
+            names = [name for option in options for name in _FLAGS.findall(option)]
+            for option in options:
+                text = text.replace(option, "")
+            text += f"\n\nAs in `{user}`: {', '.join(names)}"
+        shortened[path] = re.sub(r"\n\nOptions:(?!\n  -)", "", text)
+    return {path: shortened[path] for path in helps}
 
 
 def _name_setting_flags(text: str) -> str:
@@ -190,16 +244,18 @@ def command_page() -> str:
         "# Command line",
         "",
         "This page has the `--help` of each command. The [guide](../howto/command-line.md)",
-        "explains values and output. The common options are the options of `pyesdb` itself.",
+        "explains values and output. The *common options* are the options of `pyesdb` itself.",
+        f"Unless its section lists others, a command takes these: `{'`, `'.join(_USUAL_OPTIONS)}`.",
+        "A command without a usage line has no arguments.",
         "The [settings of a store](settings.md#of-a-store) are listed with their flags.",
         "",
     ]
     (root, help_of_root), *commands = _commands(main, "pyesdb")
-    shortened = [
-        (path, _name_common_options(_name_setting_flags(text), help_of_root))
+    helps = {
+        path: _name_common_options(_name_setting_flags(text), help_of_root)
         for path, text in commands
-    ]
-    for path, text in (root, help_of_root), *shortened:
+    }
+    for path, text in (root, help_of_root), *_name_repeated_options(helps).items():
         lines += [f"{'#' * (1 + len(path.split()))} {path}", "", "```text", text, "```", ""]
     return "\n".join([*lines, "Generated from the commands by `tools/generated.py`."]) + "\n"
 

@@ -52,7 +52,7 @@ def _configure_caddy(folder: Path, port: int, upstream: int, *, tls: bool) -> li
 
 
 def _configure_haproxy(folder: Path, port: int, upstream: int, *, tls: bool) -> list[str | Path]:
-    recipe = _read_recipe("defaults", upstream, folder)
+    recipe = _read_recipe("defaults\n    mode http", upstream, folder)
     assert recipe.count("bind") == recipe.count("bind :443") == 1
     recipe = recipe.replace("bind :443", f"bind 127.0.0.1:{port}")
     if not tls:

@@ -62,7 +62,7 @@ Lower is better. {costs}
 
 ## Operations on a whole store
 
-Higher is better. The time of these operations [grows with the store](large-stores.md).
+Higher is better. Their time [grows with the store](limits.md#costs-in-a-large-store).
 
 {operations}
 

@@ -13,6 +13,7 @@ from importlib import import_module
 
 from docutils import nodes
 from sphinx import addnodes
+from sphinx.util.docutils import SphinxDirective
 
 MODULES = (
     "pyesdb",
@@ -33,6 +34,15 @@ VARIABLES = {"db": "Database", "store": "Store", "worker": "Worker"}
 """The classes of the variables that the guides use."""
 SECTIONS = {"Args:": "param", "Returns:": "returns", "Raises:": "raises"}
 ITEM = re.compile(r"    (?P<name>\*{0,2}\w+): (?P<text>.*)")
+LISTS = {
+    "automethods": ".. automethod:: {}",
+    "autofunctions": ".. autofunction:: {}",
+    "autoclasses": ".. autoclass:: {}()\n   :members:",
+    "autoexceptions": (
+        ".. autoexception:: {}()\n   :members:\n   :exclude-members: code\n   :show-inheritance:"
+    ),
+}
+"""The directives that take a name on each line. `()` hides a constructor that users do not call."""
 
 
 @cache
@@ -196,8 +206,21 @@ def link_types(app, doctree):
                 link.parent.replace(link, text.children if is_condition else text)
 
 
+class AutoList(SphinxDirective):
+    """Documents the listed names in that order, with the options that `LISTS` has for them."""
+
+    has_content = True
+
+    def run(self):
+        """Run a directive of autodoc for each line."""
+        template = LISTS[self.name]
+        return self.parse_text_to_nodes("\n".join(map(template.format, self.content)))
+
+
 def setup(app):
-    """Connect the handlers."""
+    """Add the directives, and connect the handlers."""
+    for name in LISTS:
+        app.add_directive(name, AutoList)
     app.connect("autodoc-process-docstring", link_docstring)
     app.connect("object-description-transform", list_errors_last, priority=600)
     app.connect("doctree-read", register_errors)

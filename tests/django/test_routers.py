@@ -8,7 +8,7 @@ import pytest
 from tests.support.django_project import Project
 
 pytestmark = pytest.mark.slow
-PAGE = Path(__file__).parents[2] / "docs/howto/django.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/python/django.md"
 
 ALWAYS_READS_THE_REPLICA = """
 class ReplicaRouter:

@@ -56,7 +56,7 @@ def test_the_copy_example_of_the_manual_works_with_several_batches_in_one_transa
 ) -> None:
     import psycopg
 
-    page = (ROOT / "docs/howto/projections.md").read_text("utf-8")
+    page = (ROOT / "docs/reference/workers.md").read_text("utf-8")
     [example] = [block for block in BLOCK.findall(page) if "COPY staged" in block]
     names: dict[str, Any] = {"Projection": Projection}
     exec(example, names)

@@ -36,7 +36,7 @@ def migration(kit: Kit, role: str = "postgres", **options: Any) -> Iterator[Any]
 
 @pytest.mark.parametrize("kit", ["sqlite", "psycopg"], indirect=True)
 def test_the_manuals_filter_keeps_autogenerate_from_dropping_anything(kit: Kit) -> None:
-    page = (ROOT / "docs/howto/read-model-repair.md").read_text("utf-8")
+    page = (ROOT / "docs/howto/projections.md").read_text("utf-8")
     include_name = eval(re.findall(r"include_name=(.*)\)", page)[0])
     compare, metadata = library("alembic.autogenerate").compare_metadata, sqlalchemy.MetaData()
     kit.append("a", 1)

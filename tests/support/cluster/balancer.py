@@ -19,8 +19,9 @@ class Balancer:
 
     def __init__(self, members: Iterable[Member], ca: Path, *, ends_sessions: bool) -> None:
         self.port, self._admin_port = free_ports(2)
-        page = (HOWTO / "load-balancer.md").read_text("utf-8")
-        text = page.partition("```text\n")[2].partition("```")[0]
+        page = (HOWTO / "deploy-server.md").read_text("utf-8")
+        section = page.partition("\n## Load balancer\n")[2]
+        text = section.partition("```text\n")[2].partition("```")[0]
         text = text.replace("bind :2115", f"bind 127.0.0.1:{self.port}")
         text = text.replace("/etc/pyesdb/ca.pem", str(ca))
         for member in members:

@@ -42,7 +42,7 @@ def test_nginx_closes_idle_connections_first() -> None:
 
 def test_haproxy_closes_the_idle_connections_of_appends_first() -> None:
     """It closes half of its idle connections after each delay."""
-    recipe = read_recipe("defaults")
+    recipe = read_recipe("defaults\n    mode http")
     [connections] = re.findall(r"maxconn (\d+)", recipe)
     delays = ceil(log2(int(connections))) + 3  # HAProxy first lowers its estimate of the demand
     assert delays * read_seconds(recipe, "pool-purge-delay", HAPROXY_DEFAULT_S) < HTTP_KEEP_ALIVE_S

@@ -1,7 +1,7 @@
 """Every ```python block of the README and of docs/ runs: page by page, in order, one namespace.
 
 `programs/` has the checks that would make the pages too long. `check_PAGE.py` imports the blocks of
-its page as the module `shop`. For a framework's page, that module is its file in examples/shops.
+its page as the module `shop`. For a framework, that module is its file in examples/shops.
 """
 
 import importlib.util
@@ -35,7 +35,24 @@ def case(page: Path) -> Any:
 
 
 SHOPS = {path.stem.removeprefix("with_"): path for path in ROOT.glob("examples/shops/with_*.py")}
-WITH_CODE = [page for page in PAGES if page.stem in SHOPS or program(page).strip()]
+WITH_CODE = [page for page in PAGES if page.stem not in SHOPS and program(page).strip()]
+
+
+def require_libraries(subject: str) -> None:
+    for name in NEEDS.get(subject, ()):
+        if not importlib.util.find_spec(name):
+            absent("libraries", f"{name} is not installed; `make check` installs it")
+
+
+def write_script(subject: str, code: str, folder: Path) -> Path:
+    """Return the script that runs the code: the subject's check program, or the code itself."""
+    if (check := PROGRAMS / f"check_{subject}.py").exists():
+        (folder / "shop.py").write_text(code, "utf-8")
+        shutil.copy(PROGRAMS / "waiting.py", folder)
+        return Path(shutil.copy(check, folder))
+    script = folder / f"page-{subject}.py"  # no name of a module that it imports
+    script.write_text(code, "utf-8")
+    return script
 
 
 @pytest.mark.slow
@@ -43,17 +60,8 @@ WITH_CODE = [page for page in PAGES if page.stem in SHOPS or program(page).strip
 @pytest.mark.parametrize("page", [case(page) for page in WITH_CODE])
 def test_the_examples_of_a_page_run(page: Path, tmp_path: Path) -> None:
     """The README twice in one folder: the second time it meets what the first has left there."""
-    for name in NEEDS.get(page.stem, ()):
-        if not importlib.util.find_spec(name):
-            absent("libraries", f"{name} is not installed; `make check` installs it")
-    script = tmp_path / f"page-{page.stem}.py"  # no name of a module that it imports
-    if (check := PROGRAMS / f"check_{page.stem}.py").exists():
-        code = SHOPS[page.stem].read_text("utf-8") if page.stem in SHOPS else program(page)
-        (tmp_path / "shop.py").write_text(code, "utf-8")
-        shutil.copy(PROGRAMS / "waiting.py", tmp_path)
-        script = Path(shutil.copy(check, tmp_path))
-    else:
-        script.write_text(program(page), "utf-8")
+    require_libraries(page.stem)
+    script = write_script(page.stem, program(page), tmp_path)
     if page.stem == "caches":
         with started_redis(tmp_path) as url:
             run(script, REDIS_URL=url)
@@ -62,9 +70,18 @@ def test_the_examples_of_a_page_run(page: Path, tmp_path: Path) -> None:
         run(script)
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("framework", sorted(SHOPS))
+def test_the_example_of_a_framework_runs(framework: str, tmp_path: Path) -> None:
+    require_libraries(framework)
+    assert (PROGRAMS / f"check_{framework}.py").exists()
+    run(write_script(framework, SHOPS[framework].read_text("utf-8"), tmp_path))
+
+
 def test_every_check_program_belongs_to_a_page() -> None:
     checked = {path.stem.removeprefix("check_") for path in PROGRAMS.glob("check_*.py")}
-    assert set(NEEDS) - {"pandas-duckdb"} <= checked <= {page.stem for page in WITH_CODE}
+    assert set(NEEDS) - {"pandas-duckdb"} <= checked <= {*SHOPS, *(page.stem for page in WITH_CODE)}
 
 
 def test_only_pages_with_their_own_test_contain_file_blocks() -> None:

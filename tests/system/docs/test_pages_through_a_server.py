@@ -20,8 +20,8 @@ __all__ = ["own_state"]
 OFTEN = ("decisions", "projections", "transfer", "typed-events")
 """What is built on the public names alone."""
 RARELY = (
-    "appending", "async", "backup-files", "consuming", "dcb", "following", "many-stores",
-    "reading", "retention", "snapshots", "testing",
+    "appending", "async", "backup-files", "consuming", "many-stores", "reading", "retention",
+    "testing",
 )  # fmt: skip
 
 

@@ -40,10 +40,11 @@ def run(*command: str, exit_code: int = 0) -> str:
     return done.stdout
 
 
-def documented_command(option: str) -> list[str]:
-    """Return the guide's command that has this option."""
-    page = (HOWTO / "read-model-repair.md").read_text("utf-8")
-    [line] = re.findall(rf"^(?:\$ )?pyesdb (.*{option}.*)$", page, re.MULTILINE)
+def documented_command(page: str, option: str, store_id: str) -> list[str]:
+    """Return the guide's command that has this option, for the example's worker and this store."""
+    text = (HOWTO / page).read_text("utf-8")
+    [line] = re.findall(rf"^(?:\$ )?pyesdb (.*{option}.*)$", text, re.MULTILINE)
+    line = line.replace("shop:worker", "with_fastapi:worker").replace("tenant-acme", store_id)
     return [*COMMAND, *shlex.split(line)]
 
 
@@ -100,18 +101,18 @@ def test_one_command_each_finds_an_edited_row_sets_a_tenant_back_and_purges_anot
                 place_order(client, shop, 1, total=30)
 
             connection.execute("UPDATE totals SET amount = 130 WHERE tenant = 'shop-7'")
-            report = run(*documented_command("--check"), exit_code=1)
+            report = run(*documented_command("projections.md", "--check", "shop-7"), exit_code=1)
             assert "amount: has 130, should have 30" in report
 
             until(lambda: "shop-7" in run(*COMMAND, "backup", "list"))
             before_the_mistake = datetime.now(UTC).isoformat()
             place_order(client, 7, 2, total=5)
-            set_back = documented_command("--replace")
+            set_back = documented_command("backup.md", "--replace", "shop-7")
             set_back[set_back.index("--at") + 1] = before_the_mistake
             run(*set_back, "--yes")
             until(lambda: equals(amounts(), {"shop-7": 30, "shop-8": 30}))
             place_order(client, 7, 2, total=1)
 
-            run(*documented_command("--purge"), "--yes")
+            run(*documented_command("erasure.md", "--purge", "shop-8"), "--yes")
             until(lambda: equals(amounts(), {"shop-7": 31}))
             assert client.get("/8/totals").status_code == 404

@@ -31,9 +31,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 TENANTS = "t-kept", "t-harmed"
 
 
-def commands_in(heading: str) -> list[list[str]]:
+def commands_in(guide: str, heading: str) -> list[list[str]]:
     """The commands of a section of the manual, without `pyesdb`."""
-    page = (ROOT / "docs/howto/backup.md").read_text("utf-8")
+    page = (ROOT / "docs/howto" / guide).read_text("utf-8")
     section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     lines = re.findall(r"^ *pyesdb (.*)", section, re.MULTILINE)
     assert lines, f"The section {heading!r} has no commands."
@@ -149,7 +149,7 @@ class ManualsServer(ServerProcess):
 
 
 def test_a_server_recovers_by_the_manual(shop: Shop, tmp_path: Path) -> None:
-    serve, *steps = commands_in("Recover from a lost disk")
+    serve, *steps = commands_in("backup.md", "Recover from a lost disk")
     server = ManualsServer(tmp_path, "server")
     server.words = shop.to_words(serve)
     try:
@@ -193,7 +193,7 @@ def test_a_cluster_that_has_lost_all_disks_recovers_by_the_manual(
     start_nodes()
     wait_for(lambda: equals(len(operations.backup_databases(shop.url)), 2), lambda: "no new folder")
     wait_for(shop.is_refused, lambda: "the empty cluster has not refused the client")
-    steps = commands_in("Recover a cluster")
+    steps = commands_in("cluster-repair.md", "Recover a cluster")
     assert len(steps) <= 3
     for step in steps:
         shop.run(step)

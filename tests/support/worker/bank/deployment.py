@@ -111,7 +111,7 @@ class Deployment:
     def set_up_alembic(self, url: str) -> None:
         """Generate Alembic's files, and add the models and the manual's filter."""
         self.run(1, "alembic", "init", "--template", "async", "migrations")
-        page = (ROOT / "docs/howto/read-model-repair.md").read_text("utf-8")
+        page = (ROOT / "docs/howto/projections.md").read_text("utf-8")
         [option] = re.findall(r"(include_name=.*)\)", page)
         models = f"from {PACKAGE}.work import Base\ntarget_metadata = Base.metadata"
         env = self.folder / "migrations/env.py"
