@@ -191,6 +191,7 @@ def _name_common_options(text: str, help_of_root: str) -> str:
     names.remove("--help")
     text, is_group = re.subn(r"\n\nCommands:(\n  .*)+", "", text)  # their sections follow
     text = re.sub(r"\AUsage: [a-z -]+ \[OPTIONS\]( COMMAND \[ARGS\]\.\.\.)?\n\n", "", text)
+    text = text.replace(" [OPTIONS]", "")
     if names == _USUAL_OPTIONS or (is_group and not names):
         return text
     if set(names) == {*_USUAL_OPTIONS, "--store"}:
@@ -218,7 +219,7 @@ def _name_repeated_options(helps: dict[str, str]) -> dict[str, str]:
             for option in options:
                 text = text.replace(option, "")
             text += f"\n\nAs in `{user}`: {', '.join(names)}"
-        shortened[path] = re.sub(r"\n\nOptions:(?!\n  -)", "", text)
+        shortened[path] = re.sub(r"\n\nOptions:(?=\n  -)", "\n", text).replace("\n\nOptions:", "")
     return {path: shortened[path] for path in helps}
 
 
@@ -306,7 +307,6 @@ def _settings_table(settings: Iterable[Any], *, flags: bool) -> Iterator[str]:
 
 def settings_page() -> str:
     """docs/reference/settings.md, from the table of pyesdb.config.settings."""
-    from pyesdb.cli.options.settings import flag
     from pyesdb.config.load import OTHER_VARIABLES
     from pyesdb.config.serve_table import KINDS
     from pyesdb.config.settings import PROCESS, SERVER, TABLE
@@ -335,13 +335,14 @@ def settings_page() -> str:
         "",
         "## The table `[serve]`",
         "",
-        "Each key is an option of [`pyesdb serve`](cli.md#pyesdb-serve), and `open()` ignores it.",
+        "Each key is an option of [`pyesdb serve`](cli.md#pyesdb-serve), with `_` for `-`.",
+        "`open()` ignores it.",
         "The command line and variables override it.",
         "A relative path starts at the file's folder.",
         "",
-        "| key | type | option |",
-        "|---|---|---|",
-        *(f"| `{name}` | {kind} | `{flag(name)}` |" for name, kind in KINDS.items()),
+        "| key | type |",
+        "|---|---|",
+        *(f"| `{name}` | {kind} |" for name, kind in KINDS.items()),
         "",
         "## Other variables",
         "",

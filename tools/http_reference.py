@@ -57,7 +57,10 @@ class Member(NamedTuple):
 
 
 def _member(name: str, schema: Json, text: str, *notes: str) -> Member:
-    return Member(f"`{name}`", ", ".join([_type(schema), *notes]), " ".join(text.split()))
+    kind = _type(schema)
+    if "optional" in notes and not kind.startswith(("list of", "map to")):
+        kind = kind.removesuffix(" or null")  # the page says that once
+    return Member(f"`{name}`", ", ".join([kind, *notes]), " ".join(text.split()))
 
 
 def _parameter(parameter: Json, more: str = "") -> Member:
@@ -210,7 +213,8 @@ def _schema(
 def _objects(schemas: Json) -> Iterator[str]:
     about_next = schemas["StoreList"]["properties"]["next"]["description"]
     fields = {name: _fields(schema, about_next) for name, schema in schemas.items()}
-    yield from ["## Objects", "", f"Each page has `next` (string or null). {about_next}", ""]
+    yield from ["## Objects", "", "An optional field may be missing or null."]
+    yield from [f"Each page has `next` (string or null). {about_next}", ""]
     descriptions = Descriptions()
     for name, schema in schemas.items():
         yield from _schema(name, schema, fields, descriptions)
