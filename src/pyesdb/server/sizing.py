@@ -10,10 +10,10 @@ from os.path import expanduser
 
 from pyesdb.config.load import LoadedConfig
 from pyesdb.engine.node.upkeep.budget import ResourceBudget
+from pyesdb.engine.store.cache_sizes import QUIET_STORE_BYTES
 from pyesdb.platform.resources import get_descriptor_limit
 
 CHOSEN_MAX = 4
-_STORE_BYTES = 600_000
 _STORE_DESCRIPTORS = 3.5
 """A quiet store needs three. The rest is for busy stores, and for uneven shares."""
 
@@ -23,7 +23,7 @@ def choose_processes(directory: str, settings: LoadedConfig) -> tuple[int, str]:
     budget = ResourceBudget()
     stores = min(
         len(glob("stores/*", root_dir=expanduser(directory))),
-        (settings.get("memory_budget_bytes") or budget.memory) // _STORE_BYTES,
+        (settings.get("memory_budget_bytes") or budget.memory) // QUIET_STORE_BYTES,
         settings.get("max_open_stores") or budget.stores,
     )
     count = min(ceil(stores * _STORE_DESCRIPTORS / budget.descriptors), CHOSEN_MAX)

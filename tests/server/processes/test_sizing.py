@@ -23,7 +23,8 @@ from tests.support.server.tools import serving
         (4_000, {}, 2),
         (10_001, {}, 3),
         (50_000, {}, 4),
-        (10_001, {"PYESDB_MEMORY_BUDGET_BYTES": "1GB"}, 1),
+        (10_001, {"PYESDB_MEMORY_BUDGET_BYTES": "512MB"}, 1),
+        (10_001, {"PYESDB_MEMORY_BUDGET_BYTES": "1.5GB"}, 2),
         (10_001, {"PYESDB_MAX_OPEN_STORES": "5000"}, 2),
     ],
 )

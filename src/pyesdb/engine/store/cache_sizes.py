@@ -41,12 +41,16 @@ LARGE = CacheSizes(
 SMALL = CacheSizes(128, 128, 1, 128, 32 << 10, 160, 900_000)
 """The sizes for a quiet store if many are open. The pages of one append fit in the cache."""
 
-# These estimates include the fragmentation caused by stores that keep opening and closing.
-STORE_BYTES = 128 << 10
+# These estimates include a margin, because stores that keep opening and closing fragment the heap.
+STORE_BYTES = 80 << 10
 """Estimated memory for an open store's Python objects and WAL index."""
-CONNECTION_BYTES = 160 << 10
+CONNECTION_BYTES = 72 << 10
 """Estimated memory for one connection's SQLite schema and buffers."""
-STATEMENTS_BYTES = 128 << 10
-"""Estimated memory for a connection's compiled statements, until they are measured."""
+CIPHER_BYTES = 80 << 10
+"""Estimated additional memory for a connection to an encrypted file."""
+STATEMENTS_BYTES = 90 << 10
+"""Estimated memory for a connection's compiled statements, unless more is measured."""
 NAME_BYTES = 400
 """Estimated memory for one cached name and its row."""
+QUIET_STORE_BYTES = STORE_BYTES + CONNECTION_BYTES + STATEMENTS_BYTES
+"""The least that the budget counts for a store with an open write connection."""

@@ -159,7 +159,7 @@ def test_expiry_opens_no_connection_without_a_max_age(
     [
         ("stores", 2, "max_open_stores"),
         ("descriptors", 12, "ulimit -n"),
-        ("memory", 1_500_000, "memory_budget_bytes"),
+        ("memory", 600_000, "memory_budget_bytes"),
     ],
 )
 def test_frequent_evictions_are_counted_and_cause_one_warning(

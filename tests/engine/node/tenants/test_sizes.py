@@ -56,42 +56,16 @@ def test_the_busiest_stores_get_the_large_caches(database: Any) -> None:
 def test_cached_names_count_towards_the_memory_budget_and_are_evicted(database: Any) -> None:
     store = written_stores(database, 6)[-1]
     runtime = runtime_of(store)
+    store.append_many([Append("s", [NewEvent("E")] * 1000)])  # its statements count, too
+    node_of(database).open_stores.resize()
+    write(store, 1)
     before = runtime.files.memory
     store.append_many([Append(f"order-{n}", [NewEvent("E")]) for n in range(1000)])
-    assert len(store.read_all().to_list()) == 1001
+    assert len(store.read_all().to_list()) == 2002
     assert runtime.files.memory > before + 500_000
     node_of(database).open_stores.resize()
     assert store.append("order-7", NewEvent("E"), expected=0).version == 1
     assert runtime.files.memory < before + 250_000
-
-
-def test_a_small_cache_counts_with_its_measured_size(database: Any) -> None:
-    store, opened = written_stores(database, 6)[-1], node_of(database).open_stores
-    store_files = runtime_of(store).files
-
-    def measure() -> int:
-        opened.resize()
-        opened.close_idle()
-        return store_files.memory
-
-    unmeasured_bytes = store_files.memory
-    small_bytes = measure()
-    assert small_bytes < unmeasured_bytes - 50_000
-    sqlite_bytes = apsw.memory_used()
-    store.append("s", NewEvent("E", bytes(300_000)))
-    store.read("s").to_list()
-    assert measure() - small_bytes > 0.8 * (apsw.memory_used() - sqlite_bytes) > 0
-
-
-def test_a_small_cache_that_was_used_since_its_measurement_counts_in_full(database: Any) -> None:
-    store, opened = written_stores(database, 6)[-1], node_of(database).open_stores
-    store_files = runtime_of(store).files
-    opened.resize()
-    opened.close_idle()
-    measured_bytes = store_files.memory
-    store.append("s", NewEvent("E"))
-    opened.resize()
-    assert store_files.memory > measured_bytes + 50_000
 
 
 def test_a_small_store_empties_its_wal_before_it_closes_unless_it_was_replaced(

@@ -6,11 +6,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from pyesdb.engine.sqlite import files, wal_tail
+from pyesdb.engine.sqlite import cipher, files, wal_tail
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES, MovedError, map_errors, translate
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.cache_sizes import (
+    CIPHER_BYTES,
     CONNECTION_BYTES,
     LARGE,
     NAME_BYTES,
@@ -87,6 +88,8 @@ class WriteConnection:
         self.sizes = self._sizes_in_effect = LARGE
         self.must_resize = False
         """Whether the next transaction first applies `sizes`."""
+        self.is_memory_short = False
+        """If true, a small page cache is freed after each use, and is not counted."""
         self.has_committed = False
         """Whether the connection has run a COMMIT."""
 
@@ -241,19 +244,27 @@ class WriteConnection:
         cache_kib = self.sizes.writer_kib
         if tx is not None:
             cache_kib = max(cache_kib, self._sizes_in_effect.writer_kib)
-        may_have_grown = self.must_resize or cache_kib == LARGE.writer_kib
-        if connection.cache_bytes is None or may_have_grown:
-            caches = (cache_kib << 10) + max(STATEMENTS_BYTES, connection.statement_bytes)
-        else:
-            caches = connection.cache_bytes + connection.statement_bytes
+        if self.is_memory_short and cache_kib < LARGE.writer_kib:
+            cache_kib = 0
+        statements = int(1.3 * connection.statement_bytes)  # many small blocks fragment the heap
+        caches = (cache_kib << 10) + max(STATEMENTS_BYTES, statements)
         names = 0 if tx is None else tx.cached_names
-        return CONNECTION_BYTES + caches + names * NAME_BYTES
+        cipher_bytes = CIPHER_BYTES if connection.open_vfs == cipher.VFS else 0
+        return CONNECTION_BYTES + cipher_bytes + caches + names * NAME_BYTES
+
+    def free_pages(self) -> None:
+        """After a use: free a small page cache if memory is short. The next call refills it."""
+        if self.is_memory_short and self.sizes is not LARGE and self.connection is not None:
+            with in_sqlite():
+                self.connection.release_memory()
+                self.connection.measure_statements(always=False)
 
     def resize(self) -> None:
         """Apply `sizes` now, instead of before the next transaction."""
         with suppress(*FAILURES), in_sqlite():
             if (connection := self._get_intact_connection()) is not None:
                 self.apply_sizes(connection)
+                self.free_pages()
 
     def apply_sizes(self, connection: files.FileConnection) -> None:
         """Between transactions: apply `sizes` to the caches and to the write-ahead log."""
@@ -264,7 +275,6 @@ class WriteConnection:
             self._on_sizes_set(sizes)
         connection.measure_statements(always=sizes is LARGE)
         if self._known.tx is not None:
-            connection.measure_cache()
             self._known.tx.limit_cache(sizes.names)
             self._known.tx.parameters_max = sizes.parameters
 
