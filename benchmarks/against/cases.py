@@ -385,6 +385,7 @@ def _application(
         has_postgres=has_postgres,
         keeps_idle_files=keeps_idle_files,
         is_cluster=is_cluster,
+        chosen_processes=None,  # it depends on --tenants, and on the tree
     )
     with journey_sides.ours(folder, deployment) as application:
         yield application

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pyesdb
 from benchmarks.contestants.ours import Ours, OursAsync, OursTenants, opened_async, opened_tenants
+from benchmarks.measuring.processes import with_children
 from benchmarks.measuring.sides import Missing
 
 _SERVE = "import sys, pyesdb.cli; sys.exit(pyesdb.cli.main())"
@@ -26,11 +27,13 @@ def server_process(
     folder: Path,
     *options: str,
     prefix: Sequence[str] = (),
-    processes: int | None = 1,
+    processes: int | None = None,
+    chosen: int | None = 1,
 ) -> Iterator[tuple[str, int]]:
     """As serving; the address and the process id.
 
-    `prefix`: a command that runs the server.
+    `prefix`: a command that runs the server. `processes`: the option, if it is passed. `chosen`:
+    how many processes the server must start without that option; None accepts any number.
     """
     data = str(folder / "data")
     command = [sys.executable, "-c", _SERVE, "serve", "--data", data, "--port", "0", "--json"]
@@ -45,6 +48,10 @@ def server_process(
         line = child.stdout.readline()
         if not line:
             raise Missing(f"`pyesdb serve` ended with {child.wait()}")
+        count = len(with_children(child.pid))
+        expected = processes or chosen or count
+        if count != expected:
+            raise RuntimeError(f"the server has {count} processes, but the case needs {expected}")
         yield json.loads(line)["url"], child.pid
     finally:
         child.terminate()

@@ -110,13 +110,21 @@ class Callers:
 class Application:
     """The callers, with their server if they have one."""
 
-    def __init__(self, folder: Path, stores: int, law: str, server: Sequence[str] | None) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        stores: int,
+        law: str,
+        server: Sequence[str] | None,
+        processes: int | None = None,
+    ) -> None:
         """`server`: the command that sets the limits of the server; None for a directory."""
         self._folder, self._stores = folder, stores
         with ExitStack() as stack:
             target, pid = str(folder / "data"), 0
             if server is not None:
-                target, pid = stack.enter_context(server_process(folder, prefix=server))
+                serving = server_process(folder, prefix=server, processes=processes)
+                target, pid = stack.enter_context(serving)
             self._callers = stack.enter_context(closing(Callers(target, stores, law)))
             self.pid = pid or self._callers.pid
             self.close = stack.pop_all().close
@@ -193,9 +201,13 @@ class Setup:
                 self.case(figure, _UNITS[figure]).samples[who] = [value]
 
     def start(self, who: str, server: Sequence[str] | None) -> Application:
-        """Start the processes of a number of stores."""
-        folder, law = self._plan.folder / str(STORES[who]), "zipf" if who == ZIPF else "even"
-        return Application(folder, stores_of(self._plan, who), law, server)
+        """Start the processes of a contestant."""
+        size = who if who in STORES else MANY
+        folder = self._plan.folder / str(STORES[size])
+        law = "zipf" if who == ZIPF else "even"
+        # These two measure closed stores, which a default server avoids with more processes.
+        processes = 1 if who in (ZIPF, FEW_FILES) else None
+        return Application(folder, stores_of(self._plan, size), law, server, processes)
 
     def finish(self, who: str, application: Application) -> None:
         """Record the costs of a contestant, and stop it."""
@@ -252,7 +264,7 @@ def run(plan: Plan) -> list[Case]:
             cases += _measure_counts(plan, DIRECTORY, None).cases.values()
         server = _measure_counts(plan, SERVER, usual)
         for who, prefix in tight.items():
-            with closing(server.start(MANY, prefix)) as application:
+            with closing(server.start(who, prefix)) as application:
                 for load in (APPEND, HANDLE):
                     server.compare(load, {who: partial(application.measure, load)})
                 server.finish(who, application)

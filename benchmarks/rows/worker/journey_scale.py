@@ -28,7 +28,8 @@ def _start(plan: Plan, who: str) -> AbstractContextManager[Application]:
     deployment = Deployment(
         tenants,
         has_postgres=True,
-        processes=1 if who == ONE else None,  # a default server chooses three
+        processes=1 if who == ONE else None,
+        chosen_processes=3 if tenants == _TENANTS else 1,
         descriptors=_DESCRIPTORS,
         keeps_idle_files=True,
         has_closed_stores=who == ONE,

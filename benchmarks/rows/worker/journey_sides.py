@@ -51,6 +51,8 @@ class Deployment:
     is_cluster: bool = False
     processes: int | None = None
     """None lets the server choose."""
+    chosen_processes: int | None = 1
+    """How many the server must then choose. None accepts any number."""
     descriptors: int | None = None
     """A lower limit for each process of the server."""
     keeps_idle_files: bool = False
@@ -250,7 +252,9 @@ def _server(
     prefix += ["env", f"PYTHONPATH={deployment.source}"]
     if deployment.keeps_idle_files:  # for new stores; `prepared.tenants` does the same
         prefix.append(f"PYESDB_IDLE_CLOSE_AFTER={_KEEP_S}")
-    return server_process(folder, prefix=prefix, processes=deployment.processes)
+    return server_process(
+        folder, prefix=prefix, processes=deployment.processes, chosen=deployment.chosen_processes
+    )
 
 
 @contextmanager
