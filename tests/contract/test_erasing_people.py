@@ -4,6 +4,7 @@ import errno
 import logging
 import uuid
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Any
 from unittest.mock import Mock
@@ -304,6 +305,19 @@ def test_a_subscription_that_needs_the_events_is_named(
         shop.erase_person(**ADA)
     shop.reset_subscription("welcome", after="end")
     assert shop.erase_person(**ADA).removed == 1
+
+
+def test_a_dry_run_names_the_subscriptions_that_would_keep_an_event(shop: Any) -> None:
+    shop.append("customer-c1", NewEvent("Moved"))
+    for name, type_ in {"welcome": "Registered", "address": "Moved", "remind": "Moved"}.items():
+        shop.save_subscription(name, select.event_type(type_))
+    with shop.consume("remind") as consumer:  # the erasure drops a deferred event
+        consumer.defer(next(iter(consumer)), until=timedelta(days=1))
+    assert shop.erase_person(**ADA, dry_run=True).held_by == ("address", "welcome")
+    for name in "address", "welcome":
+        shop.reset_subscription(name, after="end")
+    assert shop.erase_person(**ADA, dry_run=True).held_by == ()
+    assert shop.erase_person(**ADA).removed == 2
 
 
 def run_after_the_scavenge(patch: pytest.MonkeyPatch, action: Any) -> None:

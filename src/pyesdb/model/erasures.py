@@ -78,6 +78,11 @@ def digest_selected_types(selector: Selector | None) -> set[bytes] | None:
     return digests | {ANY_TYPE}
 
 
+def find_last_erasure(by_type: Mapping[bytes, ErasureTimes] | None) -> int:
+    """Return the time of a store's last erasure of any kind, or 0. Each erasure increases it."""
+    return max(msgspec.structs.astuple(find_erasure_times(by_type or {}, None)))
+
+
 def find_erasure_times(
     by_type: Mapping[bytes, ErasureTimes], selector: Selector | None
 ) -> ErasureTimes:

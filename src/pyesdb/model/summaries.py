@@ -55,6 +55,8 @@ def describe_erasure(result: PersonErased, *, dry_run: bool) -> list[str]:
     if dry_run:
         lines = [f"This would remove {removed}, and redact {redacted}."]
     lines += [f"Stream {name}: {plural(count, 'event')}" for name, count in result.streams.items()]
+    if result.held_by:
+        lines.append(f"These subscriptions must first handle events: {', '.join(result.held_by)}")
     if result.erased_in:
         lines.append(f"Also in these copies: {', '.join(result.erased_in)}")
     if dry_run and result.positions:

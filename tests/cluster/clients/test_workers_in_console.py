@@ -6,6 +6,7 @@ With `-s`, the test prints its times. Its screenshots stay in its temporary fold
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,8 @@ from tests.support.cluster.serving import Cluster
 from tests.support.server.chromium import PHONE, Tab, chromium, tab
 from tests.support.server.http import http_client
 from tests.support.waiting import until
+from tests.support.worker.erased_errors import check_erased_error
+from tests.support.worker.harness import Harness
 from tests.support.worker.processes import WorkerProcess, to_url
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -108,3 +111,23 @@ def test_every_node_shows_a_failing_projection_and_a_killed_worker(
         nodes["a"].stop()
         user.see(".banner", "connected to node a are missing")
         assert api.get("/workers").json()["silent_nodes"] == ["a"]
+
+
+@pytest.mark.long
+def test_no_node_shows_an_erased_address_in_an_error(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.start()
+    ports = [member.port for member in cluster.members.values()]
+    with ExitStack() as stack:
+        db = stack.enter_context(pyesdb.open(to_url(ports, SECRET), timeout=120))
+        token = operations.add_token(db, "operator", stores=["*"], may=["admin"])
+        apis = [stack.enter_context(http_client(port, token)) for port in ports]
+
+        def read_errors(store_id: str) -> set[str]:
+            query = {"state": "failing", "store": store_id}
+            answers = [api.get("/projections", params=query).json()["projections"] for api in apis]
+            return {rows[0]["failure"]["error"] if rows else "" for rows in answers}
+
+        harness = Harness(db, to_url(ports[:1], token), tmp_path, is_async=False)
+        for replicas in 1, 3:
+            store = db.create_store(f"t-{replicas}", replicas=replicas)
+            check_erased_error(harness, store, partial(read_errors, store.id))

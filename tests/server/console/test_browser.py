@@ -263,7 +263,7 @@ def test_a_live_update_does_not_close_an_open_form(
         user.page.wait_for_event("response", lambda response: response.status == 404)
     assert user.page.evaluate("window.isSameDocument")
     user.press("Cancel")
-    user.see(".error", "store_not_found")
+    user.see(".error[data-code=store_not_found]")
 
 
 @pytest.mark.long
@@ -502,7 +502,7 @@ def test_a_page_of_another_origin_cannot_change_data(
     for control in ("Send", "Backup"):
         other.goto(f"http://127.0.0.1:{other_port}/")
         other.get_by_text(control).click()
-        other.locator(".error", has_text="access_denied").wait_for()
+        other.locator(".error[data-code=access_denied]").wait_for()
     assert (store.stats().events, audited()) == (0, before)
 
 

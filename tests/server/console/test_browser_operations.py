@@ -6,17 +6,21 @@ from collections.abc import Iterator
 from contextlib import closing
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 import pyesdb
 from pyesdb import operations, select
+from pyesdb.embedded import erasing_people
+from pyesdb.engine.node import staging
 from pyesdb.server.calls.shared import ServiceOptions
+from pyesdb.server.console import app
 from tests.support.server.chromium import PHONE, Tab, chromium, tab
 from tests.support.server.reverse_proxy import proxy
 from tests.support.server.tools import Serving
 from tests.support.shipping import Site, bucket_content, site, texts_in
+from tests.support.worker.erased_errors import check_erased_error
 from tests.support.worker.harness import Harness
 
 if TYPE_CHECKING:
@@ -370,3 +374,254 @@ def test_an_earlier_tenant_from_the_same_template_is_no_set_back(
     assert "and any continuous backup of the store" in text
     content = bucket_content(site.bucket)
     assert (b"lovelace" in content, b"hopper" in content) == (False, True)
+
+
+# -- subscriptions
+
+
+def test_the_form_does_not_offer_the_settings_that_a_worker_declares(
+    site: Site, user: Tab, token: str, tmp_path: Path
+) -> None:
+    site.write("acme", "first")
+    harness = Harness(site.db, site.db, tmp_path, is_async=False)
+
+    def run(**settings: Any) -> None:
+        worker = harness.worker(prefix="acme")
+        worker.consumer("mail", select.everything, **settings)(harness.note)
+        site.clock.move(seconds=1)
+        with harness.running(worker):
+            user.open("/workers")
+            user.see(".workers", "Running")
+
+    user.log_in(token)
+    run(max_retries=3)
+    user.open("/stores/acme/subscription?name=mail")
+    user.press("Edit")
+    user.see("#field-max_retries-hint", "A worker declares this.")
+    user.fill("Window", "many")
+    user.press("Save")
+    user.see(".sheet .error")
+    assert user.see("#field-max_retries:disabled").input_value() == "3"
+    assert user.findings() == []
+    user.fill("Window", "1,000")
+    user.press("Save")
+    user.see(".flash", "Saved the settings.")
+    settings = site.db.store("acme").subscription_info("mail").settings
+    assert (settings.get("max_retries"), settings.get("window")) == (3, 1000)
+    run()
+    user.open("/stores/acme/subscription/edit?name=mail")
+    assert user.page.locator(".sheet :disabled").count() == 0
+
+
+def test_any_order_cannot_hold_a_stream(site: Site, user: Tab, token: str) -> None:
+    store = site.db.create_store("acme")
+    store.save_subscription("mail", select.everything)
+    user.log_in(token)
+    user.open("/stores/acme/subscription/edit?name=mail")
+    user.see("#field-order").select_option(label="In any order")
+    user.press("Save")
+    user.see(".sheet .error", 'Choose "Park only the event", or deliver in order')
+    assert store.subscription_info("mail").settings.get("order") == "stream"
+    user.see("#field-on_poison").select_option(label="Park only the event")
+    user.press("Save")
+    user.see(".fields", "Holds no other event")
+
+
+def park_next(store: pyesdb.Store, name: str) -> None:
+    with store.consume(name) as consumer:
+        consumer.nack(next(iter(consumer)), "park", reason="no such mailbox")
+
+
+def test_a_replay_that_fails_again_shows_the_event_as_parked(
+    site: Site, user: Tab, token: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(app, "REFRESH_S", 3600)  # no new event ends a poll
+    site.write("acme", "first")
+    store = site.db.store("acme")
+    store.save_subscription("mail", select.everything)
+    park_next(store, "mail")
+    user.log_in(token)
+    user.page.clock.set_fixed_time(0)
+    user.open("/stores/acme/subscription?name=mail")
+    user.press("Replay all")
+    user.see("dialog .sheet")
+    user.press("Replay")
+    user.see(".empty", "No parked events")
+    user.page.set_viewport_size({"width": 1000, "height": 300})
+    user.page.evaluate("document.querySelector('main').scrollTo(0, 200); scrollTo(0, 200)")
+    park_next(store, "mail")
+    user.see("#list .reasons", "no such mailbox")
+    user.see("#event-1")
+
+
+def test_the_list_of_all_stores_shows_the_new_time_of_a_changed_schedule(
+    site: Site, user: Tab, token: str, tmp_path: Path
+) -> None:
+    write_at(site, "2100-01-05T14:00")
+    site.db.create_store("other")
+    harness = Harness(site.db, site.db, tmp_path, is_async=False)
+
+    def declare(prefix: str, cron: str) -> Any:
+        worker = harness.worker(prefix=prefix)
+        worker.schedule("billing", cron)(print)
+        return worker
+
+    for prefix in "acme", "other":
+        declare(prefix, "0 15 10 * *").run_until_idle()
+    site.clock.move(seconds=1)
+    user.log_in(token)
+    with (
+        harness.running(declare("acme", "0 15 25 * *")),
+        harness.running(declare("other", "0 15 10 * *")),
+    ):
+        user.open("/subscriptions")
+        user.see("tr:has-text('acme')", "next in 20 d")
+        user.see("tr:has-text('other')", "next in 5 d")
+
+
+def test_a_frozen_store_raises_no_alarm(site: Site, user: Tab, token: str) -> None:
+    def list_series() -> list[str]:
+        headers = {"Authorization": f"Bearer {token}"}
+        lines = user.page.request.get(f"{user.root}/metrics", headers=headers).text().splitlines()
+        return [line for line in lines if line.startswith("pyesdb_subscription_")]
+
+    site.write("acme", "first")
+    store = site.db.store("acme")
+    store.save_subscription("mail", select.everything)
+    store.save_subscription("idle", select.everything)
+    park_next(store, "mail")
+    site.clock.move(minutes=12)
+    site.db.freeze_store("acme")
+    user.log_in(token)
+    user.see("#store-acme", "2 paused")
+    assert "acme" not in user.see("#totals").inner_text()
+    assert (user.page.locator(".pill.bad").count(), list_series()) == (0, [])
+    site.db.thaw_store("acme")
+    user.open("/")
+    user.see(".attention", "mail in acme has parked 1 event.")
+    user.see(".attention", "idle in acme is 12 min behind.")
+    user.see(".tile", "12 minacme")
+    assert 'pyesdb_subscription_parked{store="acme",subscription="mail"} 1.0' in list_series()
+
+
+# -- erasures
+
+
+def test_an_erasure_removes_the_address_from_the_error_of_a_projection(
+    site: Site, user: Tab, token: str, tmp_path: Path
+) -> None:
+    def read_errors() -> set[str]:
+        user.open("/")
+        return set(user.page.locator(".attention .projection code").all_inner_texts())
+
+    user.log_in(token)
+    harness = Harness(site.db, site.db, tmp_path, is_async=False)
+    check_erased_error(harness, site.db.create_store("acme"), read_errors)
+
+
+def test_the_preview_and_the_refusal_of_an_erasure_name_all_subscriptions(
+    site: Site, user: Tab, token: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(erasing_people, "CONSUMERS_WAIT_S", 0)
+    store = site.db.create_store("acme")
+    store.append("customer-1", [pyesdb.NewEvent("Registered"), pyesdb.NewEvent("Moved")])
+    for name, type_ in {"welcome": "Registered", "address": "Moved", "other": "Paid"}.items():
+        store.save_subscription(name, select.event_type(type_))
+    user.log_in(token)
+    user.open("/stores/acme/erase-person")
+    user.fill("The person's id", "1")
+    user.fill("Reason", "request")
+    user.fill("The person's streams", "customer-1")
+    user.press("Erase")
+    assert user.see("#preview").inner_text().endswith("handle events: address, welcome")
+    user.see("#confirmed").check()
+    site.shipper.close()  # so the erasure ships by itself
+    user.press("Erase")
+    user.see(".sheet .error", "still need the person's events: address, welcome.")
+    assert all("503" in fault for fault in user.faults)
+    user.faults.clear()
+
+
+def test_the_trash_offers_a_purge_and_its_repetition(site: Site, user: Tab, token: str) -> None:
+    def purge() -> None:
+        user.see(".sheet", "Purge acme?")
+        user.fill("To confirm, type acme", "acme")
+        user.press("Purge")
+
+    site.write("acme", "lovelace")
+    site.db.remove_store("acme")
+    site.shipper.close()
+    user.log_in(token)
+    user.open("/trash")
+    assert (user.findings(), user.overflow()) == ([], [])
+    user.press("Purge…", "tbody")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(staging, "wait_for_drafts", lambda *_: False)
+        purge()
+        user.see(".sheet", "The purge of acme is not finished.")
+    user.page.keyboard.press("Escape")
+    user.see(".empty", "The trash is empty")
+    user.fill("Id to purge", "acme")
+    user.press("Purge…")
+    purge()
+    user.see(".flash", "Purged acme.")
+    assert b"lovelace" not in bucket_content(site.bucket)
+
+
+def test_a_store_that_another_user_purges_leaves_the_recent_stores(
+    site: Site, user: Tab, token: str
+) -> None:
+    user.log_in(token)
+    for store_id in "acme", "other":
+        site.db.create_store(store_id)
+        user.open(f"/stores/{store_id}")
+    site.purge("acme")
+    user.open("/audit")
+    assert user.page.locator(".side a[href*='/stores/']").all_inner_texts() == ["other"]
+
+
+# -- forms
+
+
+def test_an_open_form_asks_for_a_login_after_a_restart(
+    site: Site, browser: Browser, token: str
+) -> None:
+    site.db.create_store("acme")
+    with (
+        closing(Serving(site.db, ServiceOptions({}))) as server,
+        tab(browser, f"http://127.0.0.1:{server.port}") as user,
+    ):
+        user.log_in(token)
+        user.open("/stores/acme/append")
+        fill_in_event(user, "{}")
+        with server.stopped():
+            pass
+        user.press("Append")
+        text = user.see(".sheet .error").inner_text()
+        assert text == "Your session has ended, so nothing was stored. Log in again."
+
+
+def test_an_error_has_local_times_that_the_form_accepts_and_no_code(
+    site: Site, user: Tab, token: str
+) -> None:
+    write_at(site, "2100-01-05T19:00")
+    user.log_in(token)
+    ask_to_set_back(user, "2100-01-05 15:02")
+    text = user.see(".sheet .error").inner_text()
+    assert text == "The time 2100-01-05T15:02:00-05:00 is in the future. Check its time zone."
+    write_at(site, "2100-01-05T21:00")
+    ask_to_set_back(user, text.split()[2])
+    user.see("#consequence", "5 Jan 2100, 15:02:00 EST")
+
+
+def test_a_setting_accepts_a_number_as_the_page_shows_it(site: Site, user: Tab, token: str) -> None:
+    site.db.create_store("acme")
+    user.log_in(token)
+    user.open("/stores/acme/settings/edit?name=max_events")
+    user.fill("max_events", "1,5")
+    user.press("Save")
+    user.see(".sheet .error", "must be a whole number")
+    user.fill("max_events", "1,000")
+    user.press("Save")
+    user.see(".flash", "Saved")
+    assert site.db.store("acme").info().config.max_events == 1000

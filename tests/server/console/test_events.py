@@ -213,7 +213,7 @@ def test_extreme_parameter_values_cause_no_internal_error(
             for value in ("0", "4611686018427387902", "\0", "0001-01-01", "9999-12-31 23:59"):
                 page = admin.get(path, **{"name": "s", "position": 1, "q": "1", name: value})
                 assert page.status in (200, 400, 404), (path, name, value, page.errors)
-                assert not [error for error in page.errors if error.endswith("internal")]
+                assert "internal" not in page.codes
 
 
 def test_a_column_of_the_chart_names_its_time_and_leads_to_its_events(

@@ -180,7 +180,8 @@ def test_threads_that_render_their_first_pages_compile_a_template_once() -> None
 
 
 def test_names_in_advice_are_isolated_and_stay_text() -> None:
-    macros = rendering.environment().get_template("backup-parts.html").module
+    template = rendering.environment().get_template("backup-parts.html")
+    macros = template.make_module({"with_local_times": str})
     shown = macros.with_code("Store <i>\u05d0 has a copy. Run `pyesdb \u202e<b>`.")
     assert shown == (
         "<bdi>Store &lt;i&gt;\u05d0 has a copy. Run </bdi>"

@@ -144,7 +144,7 @@ def test_a_reader_has_no_controls_and_is_refused(
         assert (reader.get(address).status, reader.post(address, form).status) == (403, 403), path
     for path in ("backup", "sql/download?sql=select 1"):
         assert reader.get(f"{base}/{path}").status == 403
-    assert "access_denied" in reader.get(f"{base}/sql", sql="select 1").errors[0]
+    assert reader.get(f"{base}/sql", sql="select 1").codes == ["access_denied"]
     assert (store.info(), store.stats()) == before
 
     db.remove_store(store.id)
@@ -254,7 +254,7 @@ def test_the_sql_examples_run_and_a_modifying_statement_is_refused(
     admin: Browser, base: str
 ) -> None:
     page = admin.get(f"{base}/sql", sql="DELETE FROM events")
-    assert "invalid_sql" in page.errors[0]
+    assert page.codes == ["invalid_sql"]
     assert page.one("textarea").text == "DELETE FROM events"
     results = [cells(admin.get(link["href"])) for link in page.one(".rail").all("a")]
     assert results[2:] == [[["3", MARKUP, "=1+1"]], [["=1+1", "1"]]]

@@ -43,7 +43,9 @@ def test_a_subscription_can_be_created_edited_and_removed(
 ) -> None:
     store.append("order-1", NewEvent("Placed", {}))
     new = f"/stores/{store.id}/new-subscription?q=type:Placed data.paid:true"
-    page = admin.act(new, name="mail", after="end", ack_timeout="1.5s", order="none")
+    values = {"name": "mail", "after": "end", "ack_timeout": "1.5s", "order": "none"}
+    assert admin.act(new, **values).codes == ["invalid_config"]
+    page = admin.act(new, **values, on_poison="park_event")
     info = store.subscription_info("mail")
     assert info.select == select.event_type("Placed") & select.payload({"paid": True})
     assert (info.position, info.settings.get("ack_timeout")) == (1, 1.5)

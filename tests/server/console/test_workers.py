@@ -16,12 +16,14 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.watching import workers as registry
 from pyesdb.server.calls import shared
 from pyesdb.server.monitoring import workers as views
+from pyesdb.wire.processes import find_owner
 from pyesdb.worker.reports import reporting
 from tests.support.server.console import browser
-from tests.support.server.http import http_client
+from tests.support.server.http import http_client, http_server
 from tests.support.server.monitoring import samples
 from tests.support.server.tools import Serving, serving
 from tests.support.waiting import equals, until
+from tests.support.worker.erased_errors import check_erased_error
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.slow
@@ -389,3 +391,19 @@ def test_a_changed_schedule_shows_its_new_next_time(site: Site) -> None:
         for page in "/stores/t-1/subscriptions", "/stores/t-1/subscription?name=billing":
             site.until(lambda page=page: "America/Lima" in site.user.get(page).text)
             assert "25 Jan 2200, 14:00:00 UTC" in site.user.get(page).one(".schedules").text
+
+
+def test_an_erasure_in_another_process_hides_an_errors_text(tmp_path: Path) -> None:
+    store_id = next(f"t-{n}" for n in range(100) if find_owner(f"t-{n}", 2))
+    with (
+        http_server(tmp_path / "data", "--processes", "2") as server,
+        pyesdb.open(server.url) as db,
+        http_client(server.port, server.token) as api,
+    ):
+
+        def read_errors() -> set[str]:
+            rows = api.get("/projections", params={"state": "failing"}).json()["projections"]
+            return {row["failure"]["error"] for row in rows}
+
+        harness = Harness(db, server.url, tmp_path, is_async=False)
+        check_erased_error(harness, db.create_store(store_id), read_errors)

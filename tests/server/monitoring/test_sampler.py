@@ -272,3 +272,17 @@ def test_the_server_measures_its_calls(served: Server, clock: Any) -> None:
 def test_an_embedded_database_refuses_requests_for_samples(database: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match=re.escape("pyesdb serve")):
         database._backend.administer(m.SumUpStores())
+
+
+def test_the_totals_of_many_stores_show_no_erased_reason(
+    served: Server, database: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "REFRESH_MAX", 1)
+    store = database.create_store("a", allow_redaction=True)
+    store.append("s", NewEvent("E", {"email": "ada@example.org"}))
+    store.save_subscription("mail", select.everything)
+    with store.consume("mail") as consumer:
+        consumer.nack(next(iter(consumer)), "park", reason="ada@example.org")
+    served.sample(60)
+    store.redact(select.everything, data={"email": ""}, reason="request")
+    assert [problem.detail for problem in served.ask(m.SumUpStores()).attention] == ["redacted"]

@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from pyesdb.engine.node.catalog.tokens import TokenRecord
 from pyesdb.model.calls import monitoring as m
 from pyesdb.model.calls import worker_reports as w
+from pyesdb.model.erasures import ErasureTimes
 from pyesdb.model.losses import explain_loss
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.monitoring.workers import WorkerView
@@ -29,14 +31,21 @@ def worker(state: Any, token: str = "app", name: str = "w", **progress: Any) -> 
     return w.WorkerRecord(b"", token, identity, state, NOW, is_partial=False, stores=[store])
 
 
-def describe(*records: w.WorkerRecord, reader: Identity = ADMIN, **query: Any) -> m.WorkerOverview:
+def describe(
+    *records: w.WorkerRecord, reader: Identity = ADMIN, erased: int | None = 0, **query: Any
+) -> m.WorkerOverview:
+    """`erased` is the time of the store's last erasure. None: the store does not answer."""
+
+    def summarize(_: object) -> Any:
+        return {} if erased is None else {"t": Mock(erasures={b"type": ErasureTimes(0, erased)})}
+
     def find_token(name: str) -> TokenRecord:
         return TokenRecord(name, 1, b"", ("*",), ("read",), None, 0, removed=name == "removed")
 
     numbered = [replace(record, id=bytes([index])) for index, record in enumerate(records)]
     view = WorkerView({"": w.NodeWorkers(NOW, numbered)}, {"t": 1}, reader, find_token)
     query.setdefault("knows_incomplete", True)
-    return view.answer(m.DescribeWorkers(**query), lambda _: {})
+    return view.answer(m.DescribeWorkers(**query), lambda _: {}, summarize)
 
 
 @pytest.mark.parametrize("name", ["w", "renamed"])
@@ -155,3 +164,21 @@ def test_only_administrators_and_the_workers_token_see_an_errors_text(
     text = "ValueError: globex at postgresql://***@db" if sees_text else "ValueError"
     assert (failure.error, failure.event.position) == (text, 7)
     assert describe(record, reader=reader, search="globex").projections == []
+
+
+@pytest.mark.parametrize(
+    ("state", "erased", "sees_text"),
+    [
+        ("running", 5, True),
+        ("running", 6, False),
+        ("running", None, False),
+        ("silent", 5, False),
+        ("gone", 5, False),
+    ],
+)
+def test_an_errors_text_needs_a_running_worker_and_no_later_erasure(
+    state: str, erased: int | None, sees_text: bool
+) -> None:
+    record = worker(state, failure=replace(FAILURE, last_erasure=5))
+    failure: Any = describe(record, erased=erased).projections[0].failure
+    assert ("globex" in failure.error, bool(failure.event.stream)) == (sees_text, sees_text)

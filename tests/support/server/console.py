@@ -90,6 +90,11 @@ class Page(Element, HTMLParser):
         """The texts of the errors that the page shows."""
         return [error.text for error in self.all(".error") if "hidden" not in error.attributes]
 
+    @property
+    def codes(self) -> list[str]:
+        """The codes of these errors, which the user does not see."""
+        return [error["data-code"] for error in self.all("[data-code]")]
+
 
 def fields_of(form: Element) -> dict[str, str]:
     """The values that a form sends if the user changes nothing."""

@@ -140,3 +140,18 @@ def find_blocking_subscriptions(
             for row in reader.all("events_to_sweep", id_, 0, 1):
                 names.update(dict.fromkeys(needed.find_subscribers(name, row[1], to_record(row))))
     return tuple(sorted(names))
+
+
+def list_subscribers(streams: tuple[str, ...], copied: int, reader: Reader) -> tuple[str, ...]:
+    """Return all subscriptions that would keep an event of these streams after their deletion."""
+    names: set[str] = set()
+    with reader.transaction():
+        needed = NeededEvents(reader.all, copied)
+        for name in streams:
+            dropped = {row[2:] for row in reader.all("deferred_in_stream", name, -1)}
+            for id_, *_ in reader.all("stream_at", name):
+                with reader.scan("events_to_sweep", id_, 0, -1) as rows:
+                    for row in rows:
+                        subscribers = needed.find_subscribers(name, row[1], to_record(row))
+                        names.update(each for each in subscribers if (row[1], each) not in dropped)
+    return tuple(sorted(names))

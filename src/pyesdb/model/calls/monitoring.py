@@ -273,6 +273,7 @@ class WorkerRow(msgspec.Struct, frozen=True):
     losses: list[LossRow] = []
     keeps_skips: bool = False
     schedules: dict[str, tuple[str, str]] = {}
+    settings: dict[str, tuple[str, ...]] = {}
     """See `WorkerIdentity`."""
 
 

@@ -26,6 +26,7 @@ _Version = Annotated[int, Meta(ge=0)]
 _Time = Annotated[datetime, Meta(tz=True)]
 _Loss = Annotated[str, Meta(max_length=32)]
 """A `LossKind`, or a kind that a later version has added."""
+_Settings = Annotated[tuple[_Label, ...], Meta(max_length=16)]
 _PER_PLAN = Meta(max_length=PLANS_MAX)
 
 WorkerState = Literal["gone", "silent", "running", "stopped"]
@@ -49,6 +50,8 @@ class WorkerIdentity(msgspec.Struct, frozen=True):
     """Whether it keeps a checkpoint's skipped events. 0.7.0 drops them, and this field too."""
     schedules: Annotated[dict[_Label, tuple[_Label, _Label]], _PER_PLAN] = {}
     """The expression and the time zone of each consumer that is a schedule."""
+    settings: Annotated[dict[_Label, _Settings], _PER_PLAN] = {}
+    """The names of the settings that each consumer declares."""
 
 
 class FailedEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -68,6 +71,8 @@ class ProjectionFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
     event: FailedEvent | None = None
     is_superseded: bool = False
     """Whether a later deploy owns the read model. This is a fault only if that deploy is down."""
+    last_erasure: int = 0
+    """The store's last erasure before the attempt read its events. A later one hides the texts."""
 
     def strip_texts(self) -> ProjectionFailure:
         """Keep only the error's type, and the position and type of its event."""

@@ -49,7 +49,7 @@ def administer(
         ).answer(request)
     if isinstance(request, m.DescribeWorkers):
         view = shared.workers(identity, request.store_ids)
-        return view.answer(request, shared.sampler.get_heads)
+        return view.answer(request, shared.sampler.get_heads, shared.summarize)
     if isinstance(request, a.RecordRequest):
         writable = identity.stores if "write" in identity.rights else ()
         request = msgspec.structs.replace(request, writable=writable)

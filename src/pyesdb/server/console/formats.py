@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta, tzinfo
 
 from markupsafe import Markup, escape
@@ -18,6 +19,7 @@ from pyesdb.server.console.terms import reword
 _TYPE_CHARACTERS_MAX = 24
 _SIZES = ("KiB", "MiB", "GiB", "TiB")
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
+_UTC_TIME = re.compile(r"(?<= )[0-9-]{10}T[0-9:.]{8,15}(?:Z|\+00:00)")
 
 
 def to_printable(value: object) -> object:
@@ -160,6 +162,17 @@ def moment(when: datetime, zone: tzinfo, *, exact: bool = False) -> str:
 def timestamp(when: datetime, zone: tzinfo) -> str:
     """Format a time as an input that means the same for every user, and at any later time."""
     return to_zone(when, zone).isoformat()
+
+
+def with_local_times(text: str, zone: tzinfo) -> str:
+    """Convert the UTC times in a message. They keep an offset, so that a form can read them."""
+
+    def convert(match: re.Match[str]) -> str:
+        with suppress(ValueError):
+            return timestamp(datetime.fromisoformat(match[0]), zone)
+        return match[0]
+
+    return _UTC_TIME.sub(convert, text)
 
 
 def titles(curve: Curve, format_value: Callable[[float], str], zone: tzinfo) -> list[str]:

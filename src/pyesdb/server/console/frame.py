@@ -6,12 +6,13 @@ from typing import NamedTuple
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import monitoring as m
 from pyesdb.model.calls.browsing import ROWS_MAX
-from pyesdb.model.errors import PyesdbError
+from pyesdb.model.errors import PyesdbError, StoreNotFound, StoreRemoved
 from pyesdb.server.console.cookies import SESSION_S
 from pyesdb.server.console.routes import ActionResult, View
 from pyesdb.server.console.visit import Visit, attempt
 
 RECENT_MAX = 5
+_RECENT_S = 60 * SESSION_S
 _MESSAGE_S, _MESSAGE_CHARACTERS_MAX = 60, 400
 
 
@@ -41,7 +42,10 @@ async def build_frame(visit: Visit, view: View) -> Frame:
     message = visit.cookies.get("message")
     if message:
         visit.cookies.delete("message")
-    recent = [store_id for store_id in visit.cookies.get("recent") if visit.may("read", store_id)]
+    previous = visit.cookies.get("recent")
+    recent = [id_ for id_ in previous if visit.may("read", id_) and await store_exists(visit, id_)]
+    if recent != previous:
+        visit.cookies.set("recent", recent, _RECENT_S)
     totals = view.values.get("totals")
     if not isinstance(totals, m.Totals):  # adding up thousands of stores is slow, so do it once
         totals = await attempt(visit.handle.administer(m.SumUpStores()))
@@ -61,19 +65,26 @@ async def _count_troubled_work(visit: Visit, view: View) -> int:
     return work.troubled + len(work.losses) + len(names)
 
 
-async def load_store_work(visit: Visit) -> m.WorkerOverview | PyesdbError:
-    """Return the workers and the projections of the current store."""
-    query = m.DescribeWorkers((visit.store_id,), limit=ROWS_MAX, knows_incomplete=True)
+async def load_store_work(visit: Visit, store_id: str = "") -> m.WorkerOverview | PyesdbError:
+    """Return the workers and the projections of a store, by default the current one."""
+    query = m.DescribeWorkers((store_id or visit.store_id,), limit=ROWS_MAX, knows_incomplete=True)
     return await attempt(visit.handle.administer(query))
 
 
-def remember_store(visit: Visit, *, exists: bool = True) -> None:
-    """Add the current store to the recent stores, or remove it. Known stores keep their order."""
+async def store_exists(visit: Visit, store_id: str) -> bool:
+    """False only if the server confirms that a store does not exist."""
+    try:
+        info = await attempt(visit.handle.administer(a.DescribeStore(store_id)))
+    except StoreRemoved:
+        return False
+    return not isinstance(info, StoreNotFound)
+
+
+def remember_store(visit: Visit) -> None:
+    """Add the current store to the recent stores. Known stores keep their order."""
     previous = visit.cookies.get("recent")
-    if exists != (visit.store_id in previous):
-        others = [store_id for store_id in previous if store_id != visit.store_id]
-        recent = [visit.store_id, *others] if exists else others
-        visit.cookies.set("recent", recent[:RECENT_MAX], 60 * SESSION_S)
+    if visit.store_id not in previous:
+        visit.cookies.set("recent", [visit.store_id, *previous][:RECENT_MAX], _RECENT_S)
 
 
 async def store_view(visit: Visit, template: str, /, **values: object) -> View:

@@ -111,6 +111,7 @@ def _render(visit: Visit, view: View, extra: dict[str, object]) -> str:
         "moment": partial(formats.moment, zone=visit.zone),
         "zone_label": "UTC" if str(visit.zone) == "UTC" else "local",
         "titles": partial(formats.titles, zone=visit.zone),
+        "with_local_times": partial(formats.with_local_times, zone=visit.zone),
         "local": partial(formats.to_zone, zone=visit.zone),
     }
     load = environment().get_template

@@ -10,6 +10,7 @@ from pyesdb.config.text import format_duration
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.server.console import formats
 from pyesdb.server.console.routes import Field, Form
+from pyesdb.server.console.visit import parse_whole_number
 
 _MONTHS_OR_YEARS = re.compile(r"[0-9] ?(m|mo|months?|y|years?)(?![a-z])", re.IGNORECASE)
 _FORMATS = {
@@ -75,6 +76,8 @@ def parse(form: Form, name: str) -> Any:
         return None
     if text.KINDS[name] == "duration":
         check_unit(value, name)
+    elif text.KINDS[name] in ("int", "size") and (number := parse_whole_number(value)):
+        return number  # the page shows it with separators
     return text.parse(name, value)
 
 

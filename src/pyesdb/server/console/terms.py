@@ -28,6 +28,7 @@ TERMS = {
     "cpu_time": "`pyesdb sql --cpu-time`",
     "check_outcome": ". Check whether the change was made, before you repeat it.",
     "update_subscription": ": choose another name, or edit that subscription.",
+    "park_stream": 'Choose "Park only the event", or deliver in order',
     "declare_fields": "enter the personal fields",
     "fields_example": '"person": "customer.id", "personal": {"customer.email": ""}',
     "only_any": "accept no expected version",

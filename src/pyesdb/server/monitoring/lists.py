@@ -166,7 +166,9 @@ class MonitoringQueries:
         node = sampler.database.node
         trashed = sum([identity.may_see(record.store_id) for record in node.catalog.trash()])
         disk_free, problems = self._check_server() if identity.may_see_all else (None, [])
-        sampler.refresh(stores)
+        if not sampler.refresh(stores):  # a problem's old reason may quote erased data
+            ranks = {store: min(map(_rank, own)) for store in stores if (own := store.attention)}
+            sampler.refresh(sorted(ranks, key=ranks.__getitem__)[:ATTENTION_MAX])
         with sampler.mutex:
             problems += [problem for store in stores for problem in store.attention]
             rates = [store.rate for store in stores if store.rate is not None]
@@ -240,6 +242,7 @@ class MonitoringQueries:
             lags = [
                 ((store.record.incarnation, name, 1), subscription.lag_s)
                 for store in stores
+                if not store.record.frozen
                 for name, subscription in store.recorded_subscriptions.items()
             ]
             lag = sampler.history.window(lags, period, max, since=sampler.known_since)

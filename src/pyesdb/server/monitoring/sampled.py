@@ -92,12 +92,13 @@ class SampledStore:
             return
         self.sample, self.lags_from = sample, inf
         store_id, figures = self.record.store_id, sample.figures
+        is_frozen = figures.status is StoreStatus.FROZEN  # its events wait on purpose
         attention: list[Attention] = []
         if figures.status is StoreStatus.FAILED:
             attention.append(Attention("failed", store_id, detail=sample.reason))
         for setting, name in _LIMITS.items():
             limit, value = self.settings.get(setting), getattr(figures, name)
-            if limit and value >= NEARLY_FULL * limit:
+            if limit and value >= NEARLY_FULL * limit and not is_frozen:
                 attention.append(Attention("limit", store_id, "", value, limit, setting))
         subscriptions: dict[str, SampledSubscription] = {}
         for counts, details in zip(figures.subscriptions, sample.subscriptions, strict=True):
@@ -112,10 +113,13 @@ class SampledStore:
                 subscription.moved_at = previous.moved_at
             else:
                 subscription.moved_at = to_datetime(int(now * 1e6))
-            subscription.attention = _find_problems(store_id, subscription, now)
+            subscription.attention = (
+                [] if is_frozen else _find_problems(store_id, subscription, now)
+            )
             attention += subscription.attention
         self.subscriptions, self.attention = subscriptions, attention
-        self.lag_s = max([sub.lag_s for sub in subscriptions.values()], default=0.0)
+        lags = [subscription.lag_s for subscription in subscriptions.values()]
+        self.lag_s = 0.0 if is_frozen else max(lags, default=0.0)
 
 
 def _find_problems(store_id: str, sampled: SampledSubscription, now: float) -> list[Attention]:

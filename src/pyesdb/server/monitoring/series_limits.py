@@ -36,8 +36,8 @@ def choose_stores(
 def choose_subscriptions(
     stores: list[StoreFigures], used: Container[str], now: float
 ) -> list[tuple[str, SubscriptionFigures]]:
-    """Choose like `choose_stores`, among the subscriptions of all stores. Adds each store's id."""
-    ordered = _sort_used_first(stores, used)
+    """Choose like `choose_stores`, with each store's id. Frozen stores must raise no alert."""
+    ordered = [s for s in _sort_used_first(stores, used) if s.status is not StoreStatus.FROZEN]
     pairs = [(store.store_id, sub) for store in ordered for sub in store.subscriptions]
     problems: list[Callable[[tuple[str, SubscriptionFigures]], float]] = [
         lambda pair: pair[1].parked,

@@ -1,12 +1,14 @@
 """Combines the workers' reports from all nodes into the state of each projection in each store.
 
 Hidden, frozen and removed stores are excluded before anything is counted. An error's text may quote
-any store's data, so only administrators and the worker's own token get it.
+any store's data, so only administrators and the worker's own token get it. It may quote removed
+data, so it is returned only while its worker runs, and if no erasure has followed the attempt.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
+from itertools import batched
 from math import inf
 from typing import NamedTuple, get_args
 
@@ -16,6 +18,7 @@ from pyesdb.engine.node.catalog.tokens import TokenRecord
 from pyesdb.model.access import mask_secrets
 from pyesdb.model.calls import monitoring as m
 from pyesdb.model.calls.browsing import ROWS_MAX
+from pyesdb.model.calls.store_summaries import PAGE_STORES, StoreSummary
 from pyesdb.model.calls.worker_reports import (
     NodeWorkers,
     ProjectionProgress,
@@ -23,6 +26,7 @@ from pyesdb.model.calls.worker_reports import (
     WorkerRecord,
 )
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.erasures import find_last_erasure
 from pyesdb.model.losses import ACCEPTABLE, REBUILDABLE
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.access.rights import Identity
@@ -33,6 +37,7 @@ Reports = Mapping[str, NodeWorkers | None]
 """The workers of each node, by the node's name. None if the node has not answered."""
 Heads = Callable[[set[str]], Mapping[str, int]]
 """Returns the last position of each of these stores, if it is known."""
+Summarize = Callable[[tuple[str, ...]], Mapping[str, StoreSummary]]
 FindToken = Callable[[str], TokenRecord | None]
 
 _STOPPING_LOSSES = (REBUILDABLE - ACCEPTABLE) | {"code"}
@@ -209,12 +214,15 @@ class WorkerView:
             losses=_to_loss_rows([worker]),
             keeps_skips=identity.keeps_skips,
             schedules=identity.schedules,
+            settings=identity.settings,
         )
 
     def _count_consumers(self) -> dict[str, dict[str, int]]:
         return {store_id: _count_running(served) for store_id, served in self._served.items()}
 
-    def answer(self, request: m.DescribeWorkers, heads: Heads) -> m.WorkerOverview:
+    def answer(
+        self, request: m.DescribeWorkers, heads: Heads, summarize: Summarize
+    ) -> m.WorkerOverview:
         """Return the workers, the totals, and one page of the matching projections."""
         for_console = request.knows_incomplete
         projections = self._projections
@@ -240,14 +248,13 @@ class WorkerView:
         ranks = _RANKS if request.sort == "attention" else dict.fromkeys(_RANKS, 0)
         keyed = (((ranks[item.state], item.store_id, item.name), item) for item in matches)
         page, next_page = paginate(keyed, request)
-        positions = heads({item.store_id for item in page}) if page else dict[str, int]()
         answered = [node for node in self._reports.values() if node is not None]
         overview = m.WorkerOverview(
             workers=self.workers(
                 only_serving=request.store_ids is not None, for_console=for_console
             ),
             summaries=_count_states(projections),
-            projections=[_to_row(p, positions.get(p.store_id), self._identity) for p in page],
+            projections=_to_rows(page, self._identity, heads, summarize) if page else [],
             total=len(matches),
             next=next_page,
             troubled=len(troubled),
@@ -387,10 +394,25 @@ def _to_state(progress: ProjectionProgress, version: int, *, is_running: bool) -
     return "starting" if progress.checkpoint is None else "current"
 
 
-def _to_row(projection: _Projection, head: int | None, reader: Identity) -> m.ProjectionRow:
+def _to_rows(
+    page: list[_Projection], reader: Identity, heads: Heads, summarize: Summarize
+) -> list[m.ProjectionRow]:
+    positions = heads({item.store_id for item in page})
+    failing_ids = {item.store_id for item in page if item.progress.failure}
+    summaries: dict[str, StoreSummary] = {}
+    for store_ids in batched(failing_ids, PAGE_STORES, strict=False):
+        summaries |= summarize(store_ids)  # a sample may be older than an erasure
+    return [_to_row(p, positions.get(p.store_id), summaries.get(p.store_id), reader) for p in page]
+
+
+def _to_row(
+    projection: _Projection, head: int | None, summary: StoreSummary | None, reader: Identity
+) -> m.ProjectionRow:
     progress, worker = projection.progress, projection.worker.record
     checkpoint, failure = progress.checkpoint, progress.failure
-    if failure and ("admin" in reader.rights or reader.name == worker.token):
+    last_erasure = find_last_erasure(summary.erasures) if summary else inf
+    may_read = "admin" in reader.rights or reader.name == worker.token
+    if failure and may_read and worker.state == "running" and failure.last_erasure >= last_erasure:
         failure = replace(failure, error=mask_secrets(failure.error))  # any client can report
     elif failure:
         failure = failure.strip_texts()

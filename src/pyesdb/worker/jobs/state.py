@@ -11,6 +11,7 @@ from pyesdb.model.access import mask_secrets
 from pyesdb.model.calls import worker_reports as w
 from pyesdb.model.calls.queries import Reached, SubscriptionRow
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.erasures import find_last_erasure
 from pyesdb.model.losses import LossKind
 from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.projections import HandlerFailed, ProjectionSuperseded
@@ -206,7 +207,7 @@ def record_failure(job: Job, error: BaseException) -> Failure:
     since, count = (previous.since, previous.count) if previous else (to_datetime(now_us()), 0)
     text = mask_secrets(f"{type(error).__name__}: {error}")
     if isinstance(job, ProjectionJob):
-        job.reported_failure = _describe_failure(error, since)
+        job.reported_failure = _describe_failure(job, error, since)
     job.failure = failure = Failure(job.tenant.store_id, job.plan.name, text, since, count + 1)
     return failure
 
@@ -217,11 +218,14 @@ def to_reportable(text: str, limit: int = w.LABEL_MAX) -> str:
     return text if len(text) <= limit else text[: limit - 1] + "…"
 
 
-def _describe_failure(error: BaseException, since: datetime) -> w.ProjectionFailure:
+def _describe_failure(
+    job: ProjectionJob, error: BaseException, since: datetime
+) -> w.ProjectionFailure:
     """Describe a failure for the server. For HandlerFailed, use its event and its cause."""
     event, is_superseded = None, isinstance(error, ProjectionSuperseded)
     if isinstance(error, HandlerFailed) and error.__cause__ is not None:
         names = to_reportable(error.event.type), to_reportable(error.event.stream)
         event, error = w.FailedEvent(error.event.position, *names), error.__cause__
     text = to_reportable(mask_secrets(f"{type(error).__name__}: {error}"), w.ERROR_MAX)
-    return w.ProjectionFailure(text, since, event, is_superseded)
+    last_erasure = find_last_erasure(job.progress.erasures)
+    return w.ProjectionFailure(text, since, event, is_superseded, last_erasure)

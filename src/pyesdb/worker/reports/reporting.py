@@ -181,7 +181,7 @@ def _to_time(monotonic: float) -> datetime:
 
 def _describe_worker(declaration: Declaration) -> w.WorkerIdentity:
     plans = declaration.plans.values()
-    consumers = [to_reportable(plan.name) for plan in plans if isinstance(plan, ConsumerPlan)]
+    consumers = [plan for plan in plans if isinstance(plan, ConsumerPlan)][: w.PLANS_MAX]
     projections = [
         (to_reportable(plan.name), plan.projection.version)
         for plan in plans
@@ -201,8 +201,9 @@ def _describe_worker(declaration: Declaration) -> w.WorkerIdentity:
         process=os.getpid(),
         library=to_reportable(package_version()),
         started=to_datetime(now_us()),
-        consumers=tuple(consumers[: w.PLANS_MAX]),
+        consumers=tuple(to_reportable(plan.name) for plan in consumers),
         projections=tuple(projections[: w.PLANS_MAX]),
         keeps_skips=True,
         schedules=schedules,
+        settings={to_reportable(plan.name): tuple(plan.settings) for plan in consumers},
     )

@@ -14,7 +14,7 @@ from pyesdb.model.summaries import describe_rewrite
 from pyesdb.model.wording import plural
 from pyesdb.server.console import filter_line, formats, setting_fields
 from pyesdb.server.console.forms import check_started_here
-from pyesdb.server.console.frame import remember_store, store_view
+from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.pages.backups import FROZEN_FIELD
 from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.retention_changes import (
@@ -222,7 +222,6 @@ async def remove_store(visit: Visit) -> ActionForm:
 
     async def submit(_: Form) -> ActionResult:
         await visit.db.remove_store(visit.store_id)
-        remember_store(visit, exists=False)
         offer = ("Recover", visit.url("/trash/recover", id=visit.store_id)) if keep_s else None
         return ActionResult(f"Removed the store {visit.store_id}.", visit.url("/"), offer)
 

@@ -9,6 +9,7 @@ from typing import Any, Literal, get_args
 
 from msgspec.structs import replace
 
+from pyesdb.api.aio.store import AsyncStore
 from pyesdb.api.tick_moves import TickMoves
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import monitoring as m
@@ -17,7 +18,7 @@ from pyesdb.model.durations import parse_duration
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.formats.encoding import encode, key_to_scalar
 from pyesdb.model.selectors import Clause, select
-from pyesdb.model.subscriptions import Rules
+from pyesdb.model.subscriptions import Rules, ScheduleState
 from pyesdb.model.wording import plural
 from pyesdb.server.console import audit_log, filter_line, formats, panel
 from pyesdb.server.console.frame import load_store_work, store_view
@@ -62,7 +63,8 @@ async def list_all_subscriptions(visit: Visit) -> View:
     if not isinstance(listing, PyesdbError) and listing.subscriptions:
         store_ids = tuple({row.store_id for row in listing.subscriptions})
         work = await attempt(visit.handle.administer(m.DescribeWorkers(store_ids, limit=1)))
-        listing = replace(listing, subscriptions=_count_workers(listing.subscriptions, work))
+        rows = [await _correct_next_run(visit, row, work) for row in listing.subscriptions]
+        listing = replace(listing, subscriptions=_count_workers(rows, work))
     return View("subscriptions.html", listed=listing, wanted=query, sampled_max=_SAMPLED_MAX)
 
 
@@ -83,15 +85,19 @@ def _count_workers(
     ]
 
 
-def _find_expressions(work: m.WorkerOverview | PyesdbError) -> dict[str, tuple[str, str]]:
-    """Return each schedule's expression and zone, according to the newest running worker."""
+def _sort_workers(work: m.WorkerOverview | PyesdbError) -> list[m.WorkerRow]:
+    """Put the newest running worker last. Its declarations override all others."""
     workers = [] if isinstance(work, PyesdbError) else work.workers
-    workers = sorted(workers, key=lambda worker: (worker.state == "running", worker.started))
-    return {name: cron for worker in workers for name, cron in worker.schedules.items()}
+    return sorted(workers, key=lambda worker: (worker.state == "running", worker.started))
+
+
+def _find_expressions(work: m.WorkerOverview | PyesdbError) -> dict[str, tuple[str, str]]:
+    """Return each schedule's expression and zone."""
+    return {name: cron for row in _sort_workers(work) for name, cron in row.schedules.items()}
 
 
 async def _with_next_run(
-    visit: Visit, state: b.SubscriptionState, work: m.WorkerOverview | PyesdbError
+    store: AsyncStore, state: b.SubscriptionState, work: m.WorkerOverview | PyesdbError
 ) -> b.SubscriptionState:
     """Show when a changed schedule runs next. The store keeps the old time until it has come."""
     info = state.info
@@ -99,11 +105,28 @@ async def _with_next_run(
         return state
     with suppress(PyesdbError):  # this server may lack the worker's zone
         moves = TickMoves(info.name, Cron(info.name, *declared))
-        schedule = await moves.correct(visit.store, state.schedule)
+        schedule = await moves.correct(store, state.schedule)
         if info.next_deferred and info.next_deferred == state.schedule.next_due:
             info = replace(info, next_deferred=schedule.next_due)
         return replace(state, info=info, schedule=schedule)
     return state
+
+
+async def _correct_next_run(
+    visit: Visit, row: m.SubscriptionListRow, work: m.WorkerOverview | PyesdbError
+) -> m.SubscriptionListRow:
+    """Like `_with_next_run`, but read the store only if any worker's expression has moved it."""
+    name = row.name
+    stored = ScheduleState(next_due=row.next_deferred)
+    crons = {worker.schedules[name] for worker in _sort_workers(work) if name in worker.schedules}
+    with suppress(PyesdbError):
+        if any(TickMoves(name, Cron(name, *cron)).has_moved(stored) for cron in crons):
+            states = await visit.handle.ask(row.store_id, b.SubscriptionStates(name))
+            own_work = await load_store_work(visit, row.store_id)
+            store = visit.handle.store(row.store_id)
+            state = await _with_next_run(store, states.subscriptions[0], own_work)
+            return replace(row, next_deferred=state.info.next_deferred)
+    return row
 
 
 async def _to_rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.SubscriptionListRow]:
@@ -145,7 +168,7 @@ async def list_subscriptions(visit: Visit) -> View:
     work = await load_store_work(visit)
     rows: list[m.SubscriptionListRow] = []
     if not isinstance(states, PyesdbError):
-        shown = [await _with_next_run(visit, state, work) for state in states.subscriptions]
+        shown = [await _with_next_run(visit.store, each, work) for each in states.subscriptions]
         states = replace(states, subscriptions=shown)
         rows = _count_workers(await _to_rows(visit, shown), work)
     return await store_view(
@@ -162,7 +185,7 @@ async def list_subscriptions(visit: Visit) -> View:
 async def show_subscription(visit: Visit) -> View:
     """Show a subscription with its parked events: their reasons, and one page of the events."""
     work = await load_store_work(visit)
-    state = await _with_next_run(visit, await load_state(visit), work)
+    state = await _with_next_run(visit.store, await load_state(visit), work)
     name = visit.text("name")
     query = b.ParkedPreviews(name, visit.text("group") or None, visit.number("after") or 0)
     groups = b.ParkedGroups(name)
@@ -213,7 +236,7 @@ def _to_filter_terms(clause: Clause) -> list[list[str]]:
 # -- actions
 
 
-def _build_fields(settings: Any) -> list[Field]:
+def _build_fields(settings: Any, declared: tuple[str, ...] = ()) -> list[Field]:
     orders = {"stream": "In order within each stream", "none": "In any order"}
     policies = {"park_stream": "Park it, and hold its stream", "park_event": "Park only the event"}
     timeout = format_duration_input(settings["ack_timeout"])
@@ -224,7 +247,7 @@ def _build_fields(settings: Any) -> list[Field]:
         Field("on_poison", "After the last retry", settings["on_poison"], choices=policies),
         Field("window", "Window", settings["window"], "The most events in flight at once."),
     ]
-    return [field._replace(is_half=True) for field in fields]
+    return [field._replace(is_half=True, is_fixed=field.name in declared) for field in fields]
 
 
 def _parse_settings(form: Form) -> Any:
@@ -237,8 +260,6 @@ def _parse_settings(form: Form) -> Any:
         "order": form.text("order") or None,
         "on_poison": form.text("on_poison") or None,
     }
-    if values["order"] == "none":  # unordered delivery never waits for a parked event
-        values["on_poison"] = "park_event"
     return {name: value for name, value in values.items() if value is not None}
 
 
@@ -301,8 +322,10 @@ async def edit_subscription(visit: Visit) -> ActionForm:
         return ActionResult("Saved the settings.", page_url(visit))
 
     about = "The settings apply at once. The selector cannot be changed."
-    fields = _build_fields(info.settings)
-    title, subject = f"Settings of {info.name}", (state.number, info.settings)
+    workers = reversed(_sort_workers(await load_store_work(visit)))
+    declared = next((row.settings[info.name] for row in workers if info.name in row.settings), ())
+    fields = _build_fields(info.settings, declared)
+    title, subject = f"Settings of {info.name}", (state.number, info.settings, declared)
     return ActionForm(title, about, "Save", submit, page_url(visit), fields, subject=subject)
 
 

@@ -1,21 +1,14 @@
 """The removed stores, and the actions that recover or erase them, or purge a whole tenant."""
 
 from pyesdb.model.calls import administration as a
-from pyesdb.model.errors import ErasureUnconfirmed, StoreNotFound, StoreRemoved
+from pyesdb.model.errors import ErasureUnconfirmed, StoreNotFound
 from pyesdb.model.results import StoreStats, TrashedStore
 from pyesdb.model.wording import abridge, plural
 from pyesdb.server.console import formats
+from pyesdb.server.console.frame import store_exists
 from pyesdb.server.console.pages.backups import UNDO_FIELDS, read_undo
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
-
-
-async def _store_exists(visit: Visit, store_id: str) -> bool:
-    try:
-        await visit.handle.administer(a.DescribeStore(store_id))
-    except StoreNotFound, StoreRemoved:
-        return False
-    return True
 
 
 @page("/trash")
@@ -64,7 +57,7 @@ async def recover_store(visit: Visit) -> ActionForm:
         )
 
     field = Field("as", "Recover it under the id", store.store_id, required=True)
-    if await _store_exists(visit, store.store_id):
+    if await store_exists(visit, store.store_id):
         field = field._replace(value="", hint=f"Another store has the id {store.store_id} now.")
     about = (
         f"It was removed {formats.ago(store.removed)}, and returns with its events, "
@@ -124,7 +117,7 @@ async def erase_store(visit: Visit) -> ActionForm:
 @action("/trash/purge", needs="manage")
 async def purge_store(visit: Visit) -> ActionForm:
     """Erase a tenant. Its id is a parameter, because a repetition finds no store."""
-    store_id = visit.required("id")
+    store_id = visit.required("id").strip()
     targets = await visit.handle.administer(a.PlanPurge(store_id))
     targets = [target for target in targets if target.place != "erased"]
     copies = {target.describe() for target in targets if target.store_id != store_id}

@@ -6,7 +6,11 @@ import { scrollToTop, show } from "./swap.js";
 
 const dialog = document.body.appendChild(document.createElement("dialog"));
 dialog.setAttribute("aria-labelledby", "sheet-title");
-dialog.addEventListener("close", () => dialog.open || dialog.replaceChildren());
+dialog.addEventListener("close", () => {
+  if (dialog.open) return;
+  if (one("[data-result]", dialog)) location.reload(); // the page is older than the action
+  dialog.replaceChildren();
+});
 
 /** @param {HTMLElement} sheet */
 function open(sheet) {
@@ -56,6 +60,7 @@ dialog.addEventListener("submit", async (event) => {
     // After a login, a redirect leads to the unsent form.
     const sheet = !(response.redirected && response.ok) && one(".sheet", page);
     if (sheet) {
+      sheet.toggleAttribute("data-result", response.ok && !sheet.matches("form"));
       open(sheet);
       return;
     }

@@ -4,6 +4,8 @@ import { all, fetchPage, one, patch } from "./dom.js";
 
 const PAUSE_MS = 500;
 const RETRY_MS = 2000;
+/** After an action, polls do not wait, because its effects may follow without a new event. */
+const EAGER_MS = 5000;
 const ANSWER_MAX_MS = 15000;
 /** Rows stay in place once the user has scrolled this far. */
 const SCROLLED_PX = 120;
@@ -31,7 +33,7 @@ function newRows(page) {
 function update(page) {
   const { ids, isAll } = newRows(page);
   const isBusy = isPressed || getSelection()?.isCollapsed === false;
-  const keepsRows = isBusy || isReading();
+  const keepsRows = isBusy || (isReading() && one("[data-live=rows] [data-row]") !== null);
   for (const part of all("[data-live]")) {
     const wanted = page.getElementById(part.id);
     if (wanted && !(part.dataset.live === "rows" ? keepsRows : isBusy)) patch(part, wanted);
@@ -61,12 +63,13 @@ async function run() {
   let seen = first ?? "";
   let pause = PAUSE_MS;
   let previousTookMs = 0;
+  const eagerUntil = one("#message") ? performance.now() + EAGER_MS : 0;
   while (liveUrl && !document.hidden && !signal.aborted) {
     await sleep(pause, signal);
     const startedAt = performance.now();
     try {
       const { page, response } = await fetchPage(liveUrl, {
-        headers: { "Console-Seen": seen },
+        headers: { "Console-Seen": startedAt < eagerUntil ? "none" : seen },
         signal: AbortSignal.any([signal, AbortSignal.timeout(ANSWER_MAX_MS)]),
       });
       const isGone = response.redirected || [403, 404].includes(response.status);
