@@ -57,7 +57,7 @@ class WorkerLoss(Loss):
     store_ids: Annotated[list[str], doc("The first 1,000 of these stores.")]
 
 
-@view_of(m.WorkerRow, omit=["keeps_skips", "schedules"], partial="is_partial")
+@view_of(m.WorkerRow, omit=["keeps_skips", "schedules", "settings"], partial="is_partial")
 class Worker(Answer):
     """One run of a worker."""
 
