@@ -1,4 +1,4 @@
-"""Calls on a directory shorten the switch interval, and then restore the application's value."""
+"""After a stall, calls shorten the switch interval, and then restore the application's value."""
 
 import asyncio
 import os
@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.store.reading.connections import ReaderPool
 from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.runtime.concurrency import gil
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.gil import SHORT_S, await_promptly, forget_long_calls, run_promptly
 from tests.support.contract.tools import output_of
@@ -38,7 +40,9 @@ def set_interval_us(interval_us: int) -> None:
 
 
 @pytest.fixture(autouse=True)
-def usual_interval() -> Iterator[None]:
+def usual_interval(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(gil, "SHORT_CALLS", 10**9)
+    monkeypatch.setattr(gil, "_short_calls_left", 10**9)
     forget_long_calls(every_call=True)
     previous_us = get_interval_us()
     set_interval_us(USUAL_US)
@@ -161,6 +165,51 @@ def test_a_value_that_the_application_sets_at_any_step_stays(run: Any, own_us: i
     assert step > 3
 
 
+@pytest.fixture
+def take(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
+    """Lets seconds pass for the calls, none of which has stalled yet."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(gil, "time", clock)
+    monkeypatch.setattr(gil, "SHORT_CALLS", 3)
+    monkeypatch.setattr(gil, "_short_calls_left", 0)
+
+    def advance(seconds: float) -> None:
+        clock.now += seconds
+
+    return advance
+
+
+@pytest.mark.parametrize("run", [run_promptly, run_async])
+@pytest.mark.parametrize(("seconds", "short_calls"), [(0.004, 0), (0.035, 3)])
+def test_only_the_calls_after_a_stall_shorten_the_interval(
+    take: Any, run: Any, seconds: float, short_calls: int
+) -> None:
+    run(partial(take, seconds))
+    intervals = [run_promptly(get_interval_us) for _ in range(5)]
+    assert intervals == [SHORT_US] * short_calls + [USUAL_US] * (5 - short_calls)
+
+
+@pytest.mark.parametrize(("seconds", "interval_us"), [(0.015, USUAL_US), (0.12, SHORT_US)])
+def test_calls_that_wait_for_each_other_have_not_stalled(
+    take: Any, seconds: float, interval_us: int
+) -> None:
+    def call_beside(others: int) -> int:
+        if others:
+            return run_promptly(call_beside, others - 1)
+        run_promptly(take, seconds)
+        return run_promptly(get_interval_us)
+
+    assert call_beside(15) == interval_us
+
+
+def test_the_interval_returns_although_calls_keep_running(take: Any) -> None:
+    def call_often() -> list[int]:
+        return [run_promptly(get_interval_us) for _ in range(4)]
+
+    run_promptly(take, 1)
+    assert run_promptly(call_often) == [SHORT_US, SHORT_US, USUAL_US, USUAL_US]
+
+
 def test_the_last_of_many_threads_restores_the_interval() -> None:
     def call_often(_: int) -> set[int]:
         def yield_and_get() -> int:
@@ -230,6 +279,7 @@ from pyesdb.runtime.concurrency import gil
 warnings.simplefilter("ignore")
 gil.SHORT_S = 1000.0    # without hooks, a child hangs if a thread has requested the GIL
 gil.DEFAULT_S = 2000
+gil._short_calls_left = 1000
 sys.setswitchinterval(2000)
 began = threading.Event()
 
