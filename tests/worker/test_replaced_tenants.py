@@ -144,9 +144,9 @@ def test_wait_for_waits_for_the_rebuild_after_a_set_back(rig: Harness) -> None:
     rig.db.restore_backup(backup, replace=True)
     join(rig, "t-a", "cy")
     with pytest.raises(pyesdb.DeadlineExceeded, match=r"was set back.* a worker runs"):
-        wait_for(rig, 2, 0)
+        wait_for(rig, 3, 0)
     with rig.running(worker):
-        wait_for(rig, 2, 100)
+        wait_for(rig, 3, 100)
         assert list_customers(rig, "t-a") == ["ada", "cy"]
 
 
@@ -173,6 +173,36 @@ def test_a_position_past_the_end_of_the_store_is_explained(local: Harness) -> No
         with pytest.raises(pyesdb.DeadlineExceeded, match=r"itself ends at 1, .* before a restore"):
             wait_for(local, 2, 0)
         work(worker)
+
+
+def test_wait_for_reaches_a_position_that_was_undone_with_the_next_event(rig: Harness) -> None:
+    worker, backup = start(rig)
+    rig.db.restore_backup(backup, replace=True)
+    join(rig, "t-a", "cy")
+    with rig.running(worker):
+        wait_for(rig, 2, 100)
+        assert list_customers(rig, "t-a") == ["ada", "cy"]
+
+
+@pytest.mark.parametrize("has_handled_undone", [False, True])
+def test_the_gap_is_no_loss_and_no_lag(rig: Harness, *, has_handled_undone: bool) -> None:
+    join(rig, "t-a", "ada")
+    rig.db.backup_store("t-a", backup := rig.folder / "early.backup")
+    worker = new_worker(rig)
+    worker.consumer("mails", pyesdb.select.everything)(rig.note)
+    work(worker)
+    join(rig, "t-a", "bob", "bea")
+    if has_handled_undone:
+        work(worker)
+    rig.db.restore_backup(backup, replace=True)
+    work(worker)
+    assert result_of(worker.behind("customers")) == result_of(worker.behind("mails")) == []
+    join(rig, "t-a", "cy")
+    work(worker)
+    result_of(worker.rebuild("customers"))
+    assert result_of(worker.check("customers"))
+    assert (list_customers(rig, "t-a"), rig.handled[-1]) == (["ada", "cy"], ("t-a", 4))
+    assert result_of(worker.behind("customers")) == []
 
 
 def test_a_set_back_during_the_wait_ends_it(

@@ -122,6 +122,26 @@ class ReusedPositions:
             position=skipped.position,
         )
 
+    def check_gap(self, recorded: int) -> None:
+        """Raise SourceConflict if the recorded position may be in the gap of a set-back.
+
+        No skipped event then shows that the target has events which the source has lost.
+        """
+        skipped = self._reader.last_skipped
+        last = skipped.position if skipped else 0
+        may_be_in_gap = any(last <= shared < recorded for shared in self._shared_positions)
+        if self._source_id is None or not may_be_in_gap:
+            return
+        known = self._read_known_position()
+        if known < recorded:
+            raise SourceConflict(
+                f"The source was restored, and lacks the transferred event at position {recorded}. "
+                "Nothing was stored. Use a new target, or transfer the events after position "
+                f"{known} under a new source name.",
+                source=self._source_id,
+                position=recorded,
+            )
+
     def record(self, position: int) -> None:
         """Record that this history has supplied the events up to a position."""
         if self._source_id is None or not self._shared_positions:

@@ -40,6 +40,15 @@ def count_events(nodes: Nodes, store_id: str = "shop") -> int:
     return len(list(database.store(store_id).read("s", consistency="linearizable")))
 
 
+def append_and_read_heads(nodes: Nodes) -> list[int]:
+    """Append an event to "shop", and return the head of each replica."""
+    until(lambda: equals(having(nodes, "shop"), hosts(nodes, "shop")))
+    databases = [nodes.databases[nodes.names.index(name)] for name in hosts(nodes, "shop")]
+    databases[0].store("shop").append("new", NewEvent("E"))
+    stores = [database.store("shop") for database in databases]
+    return [store.read_all(consistency="linearizable").head for store in stores]
+
+
 def once_at(patch: pytest.MonkeyPatch, step: str, action: Callable[[], object]) -> None:
     actions = [action]
     patch.setattr(reconcile, "hook", lambda at: at == step and actions and actions.pop()())
@@ -54,6 +63,7 @@ def test_a_node_without_a_replica_replaces_a_store(nodes: Nodes, tmp_path: Path)
     other._backend.administer(a.RestoreBackup(backup, None, replace=True))
     until(lambda: isinstance(old.end_error, pyesdb.StoreRemoved))
     assert count_events(nodes) == 1
+    assert append_and_read_heads(nodes) == [3]
     host._backend.administer(a.RecoverStore("shop", "undone"))
     assert count_events(nodes, "undone") == 2
 
@@ -86,6 +96,9 @@ def test_a_request_that_is_resumed_after_the_removal_creates_the_store(
     assert answer(second, request, carrying_out(second, request), again=True) == "shop"
     assert second.get_store_status("shop") == "frozen"
     assert count_events(nodes) == 1
+    second.thaw_store("shop")
+    nodes.catch_up()
+    assert append_and_read_heads(nodes) == [3, 3, 3]
 
 
 def test_the_bucket_keeps_the_tenant_while_its_id_is_absent(

@@ -5,11 +5,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from pyesdb.engine.machine.apply import apply
 from pyesdb.engine.machine.deduplication import load_outcomes
 from pyesdb.engine.machine.effects import ORIGIN, keep_effect
 from pyesdb.engine.machine.forgetting import quotes_text
 from pyesdb.engine.machine.removed_types import may_select_removed
-from pyesdb.engine.store.offline import fork
+from pyesdb.engine.machine.tick_counts import count_freed
+from pyesdb.engine.store.offline import commit, fork
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Decided, Refused, decode_outcome
 from pyesdb.model.ids import to_command_id
@@ -18,7 +20,7 @@ from pyesdb.model.raw_ids import derive_raw_id, has_mark, with_mark
 from pyesdb.model.results import RecoveryResult
 from pyesdb.model.selectors import EVERYTHING
 from pyesdb.model.versions import ANY
-from tests.support.machine.lab import SECOND, Lab, event, events, value
+from tests.support.machine.lab import SECOND, Lab, event, events, refused, stored, value
 
 
 @pytest.fixture
@@ -161,3 +163,32 @@ def test_a_target_is_recorded_only_as_long_as_its_command(new: Lab) -> None:
     keep_effect(new.tx, effect_id, recorded)
     [(kept,)] = new.rows("SELECT outcome FROM effect")
     assert decode_outcome(kept) == Appended(outcome.results)
+
+
+@pytest.fixture
+def set_back(new: Lab) -> Lab:
+    """A store with one event, whose next event must follow position 9."""
+    new.append("s", [event(id=1)])
+    new.close()
+    commit.continue_after(new.path, None, 9, 8)
+    return new
+
+
+def test_only_a_stored_event_leaves_the_gap_of_a_set_back(set_back: Lab) -> None:
+    assert refused(set_back.append("s", 1, 7)) == "wrong_expected_version"
+    assert stored(set_back.append("s", [event(id=1)])) == (1, 0, 1)
+    set_back.append("s", 0, tracking=("source", 1))
+    assert set_back.tx.state.position == 1
+    appends = [set_back.appending(("s", ANY, events(1))) for _ in range(2)]
+    assert [stored(outcome) for outcome in set_back.send(*appends)] == [(1, 1, 10), (1, 2, 11)]
+    assert set_back.tx.allows_fast_path
+
+
+def test_an_entry_that_is_rolled_back_leaves_no_gap(set_back: Lab) -> None:
+    seq, clock = set_back.applier.begin()
+    command = replace(set_back.appending(("s", ANY, events(2))), expires=clock + SECOND)
+    assert stored(apply(set_back.tx, c.Entry(seq + 1, clock, [command]))[0]) == (2, 2, 11)
+    set_back.applier.rollback()
+    assert set_back.tx.state.position == 1
+    assert stored(set_back.append("s")) == (1, 1, 10)
+    assert count_freed(set_back.tx.all) == 8

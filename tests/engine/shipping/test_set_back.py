@@ -36,6 +36,33 @@ def test_a_later_time_undoes_the_undo(site: Site, *, has_url: bool) -> None:
     assert set_back(site, between, url) == ["first", "third"]
 
 
+def test_the_bucket_restores_a_store_with_the_gap_of_a_set_back(site: Site) -> None:
+    early = site.write("acme", "first")
+    site.write("acme", "undone")
+    set_back(site, early)
+    site.restart_shipper()
+    third = site.write("acme", "third")
+    site.write("acme", "fourth")
+    assert site.restored("acme") == ["first", "third", "fourth"]
+    assert set_back(site, third) == ["first", "third"]
+    assert set_back(site, None) == ["first", "third"]
+    site.write("acme", "fifth")
+    assert [event.position for event in site.db.store("acme").read_all()] == [1, 3, 5]
+    (verified,) = operations.verify_restore(site.url, stores=["acme"]).stores
+    assert verified.warnings == ()
+
+
+def test_the_bucket_keeps_the_floor_of_a_set_back_before_any_append(site: Site) -> None:
+    early = site.write("acme", "first")
+    site.write("acme", "undone")
+    set_back(site, early)
+    between = site.write("other", "first")
+    site.write("acme", "third")
+    with pyesdb.open(":memory:") as target:
+        operations.restore_store(target, "acme", at=between, url=site.url)
+        assert target.store("acme").append("s", pyesdb.NewEvent("E")).position == 3
+
+
 def test_an_append_during_the_restore_reaches_the_bucket(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

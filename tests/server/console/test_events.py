@@ -1,6 +1,7 @@
 """The pages of stores, events and streams, and their forms, without scripts."""
 
 import os
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -226,6 +227,21 @@ def test_a_column_of_the_chart_names_its_time_and_leads_to_its_events(
     assert link.one("title").text == f"{at.day} {at:%b %H:%M}:00: 3 events"
     store.append("s", NewEvent("T"))
     assert positions(admin.get(link["href"])) == [3, 2, 1]
+
+
+def test_the_chart_does_not_count_the_gaps_of_set_backs(
+    admin: Browser, db: pyesdb.Database, store: pyesdb.Store, tmp_path: Path
+) -> None:
+    store.append("s", NewEvent("Kept"))
+    for number in range(2):
+        db.backup_store(store.id, backup := tmp_path / f"{number}.backup")
+        store.append("s", [NewEvent("Undone") for _ in range(5)])
+        store = db.restore_backup(backup, replace=True)
+        caption = admin.get(f"/stores/{store.id}").one("figcaption").text
+        assert re.search(r"\b1 in the last", caption), caption
+    store.append("s", [NewEvent("New") for _ in range(2)])
+    caption = admin.get(f"/stores/{store.id}").one("figcaption").text
+    assert re.search(r"\b3 in the last", caption), caption
 
 
 def test_lists_are_paginated_by_key_and_as_of_shows_an_earlier_state(

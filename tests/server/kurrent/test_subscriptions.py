@@ -145,6 +145,16 @@ def test_a_checkpoint_that_a_set_back_has_undone_is_refused_with_that_reason(cli
         client.create_subscription_to_all("group", commit_position=7)
 
 
+def test_a_position_that_a_set_back_has_undone_gets_the_new_events(
+    client: Any, set_back: pyesdb.Store
+) -> None:
+    fill(set_back, "a", 4)
+    with client.subscribe_to_all(commit_position=7) as subscription:
+        assert take(subscription, 4, "commit_position") == [8, 9, 10, 11]
+    with client.subscribe_to_stream("$et-Happened", stream_position=6) as subscription:
+        assert take(subscription, 4) == [8, 9, 10, 11]
+
+
 @pytest.mark.parametrize(
     ("stream", "start", "versions"),
     [

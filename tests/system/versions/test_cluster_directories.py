@@ -261,6 +261,8 @@ def test_copies_and_set_backs_work_during_a_rolling_upgrade(
         released("db.close()")
         store = db.store("shop")
         assert (store.info().template, len(store.read("s").to_list())) == ("plan", 2)
+        store = db.restore_backup(backup, replace=True)
+        assert store.append("s", NewEvent("E")).position == 2  # a released node expects no gap
         store.redact(1, data={"name": ""}, reason="asked")
         store.scavenge()
         repeated = db.restore_backup(backup, as_="repeated")

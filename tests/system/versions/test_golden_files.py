@@ -177,6 +177,16 @@ def test_the_backup_of_a_store_is_whole(release: Release) -> None:
         verify(db)
 
 
+def test_a_set_back_to_the_backup_of_a_store_uses_no_position_again(release: Release) -> None:
+    backup = release.copy("store.backup")
+    with pyesdb.open("new", durability="os") as db:
+        store = db.restore_backup(backup, as_="restored", frozen=False)
+        undone = store.append("new", NewEvent("E")).position
+        store = db.restore_backup(backup, as_="restored", replace=True)
+        assert store.append("new", NewEvent("E")).position == undone + 1
+        verify(db)
+
+
 def test_the_backup_of_a_store_gets_later_erasures(release: Release) -> None:
     backup = release.copy("store.backup")
     with pyesdb.open("new", durability="os") as db:

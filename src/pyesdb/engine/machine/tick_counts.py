@@ -1,4 +1,7 @@
-"""Counts the events of schedules, which quotas, statistics and the search for losses leave out."""
+"""Counts the events of schedules, which quotas, statistics and the search for losses leave out.
+
+The positions that a set-back has skipped count as freed ticks, so they are left out too.
+"""
 
 from msgspec.structs import replace
 
@@ -8,10 +11,12 @@ from pyesdb.model.ticks import TICK_BYTES
 
 UNLIMITED_TICKS_SINCE = 8
 """From this version on, the limits on the size of an append do not refuse a tick either."""
+SKIPS_POSITIONS_SINCE = 8
+"""From this version on, a set-back continues after the head of the store that it replaces."""
 FREED = "freed ticks"
-"""The `meta` key for the number of positions whose tick a scavenge has freed (version 8)."""
+"""The `meta` key for the number of freed ticks and skipped positions (version 8)."""
 FORGOTTEN = "forgotten ticks"
-"""The `meta` key for the freed ticks that no version counts, because a fork has cut the stream."""
+"""The `meta` key for the part of `FREED` that no version counts: skipped, or cut by a fork."""
 
 
 def subtract_ticks(ask: Ask, state: State) -> State:
@@ -30,7 +35,7 @@ def subtract_ticks(ask: Ask, state: State) -> State:
 
 
 def count_freed(ask: Ask) -> int:
-    """Return the number of ticks that scavenges have freed."""
+    """Return the number of ticks that scavenges have freed, plus the skipped positions."""
     return _read_count(ask, FREED)
 
 

@@ -11,17 +11,19 @@ from pathlib import Path
 from pyesdb.engine.log.periods import End
 from pyesdb.engine.machine import Tx
 from pyesdb.engine.machine.apply import extend_chain
-from pyesdb.engine.machine.state import State, decode_state, load_last_state
-from pyesdb.engine.machine.tick_counts import count_removed
+from pyesdb.engine.machine.control import raise_machine
+from pyesdb.engine.machine.state import FLOOR, State, decode_state, load_last_state
+from pyesdb.engine.machine.tick_counts import SKIPS_POSITIONS_SINCE, count_removed
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys, read_owner
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.damage import try_repair
 from pyesdb.engine.store.reader import open_file
+from pyesdb.engine.store.reading.progress import read_used_position
 from pyesdb.engine.store.writing.applier import Applier, Control
 from pyesdb.engine.store.writing.journal import JournalSwitch
 from pyesdb.engine.store.writing.known_state import parse_last_close
-from pyesdb.model.commands import Adopt, Command, catalog_command, digest_of
+from pyesdb.model.commands import Adopt, Command, RaiseMachine, catalog_command, digest_of
 from pyesdb.model.errors import Corrupt, PyesdbError
 
 
@@ -50,6 +52,26 @@ def begin_after(connection: files.FileConnection, position: int, now: int) -> No
     tx.state.chain = extend_chain(tx.state.chain, tx.state.seq, tx.now, [digest_of(position)])
     tx.finish()
     connection.execute("COMMIT").fetchall()
+
+
+def continue_after(path: Path, keys: Keys | None, floor: int, machine: int) -> None:
+    """Let a staging file's next event follow `floor`, if the database's `machine` version can.
+
+    Readers that have saved a position up to it would otherwise miss new events. Idempotent.
+    """
+    with open_file(path, keys) as reader:
+        if floor <= read_used_position(reader) or machine < SKIPS_POSITIONS_SINCE:
+            return
+    with files.edit_staging(path, keys) as connection:
+        connection.execute("BEGIN IMMEDIATE").fetchall()
+        tx = Tx(connection)
+        tx.begin(tx.state.seq + 1, tx.state.clock)
+        # An earlier release would ignore the floor, so it must not open the file.
+        raise_machine(tx, RaiseMachine(b"", b"", 0, SKIPS_POSITIONS_SINCE))
+        tx.set_meta(FLOOR, floor)
+        tx.state.chain = extend_chain(tx.state.chain, tx.state.seq, tx.now, [digest_of(floor)])
+        tx.finish()
+        connection.execute("COMMIT").fetchall()
 
 
 def adopt(

@@ -1,6 +1,6 @@
 """The progress of a store: its last entry, its newest event, and the state after them."""
 
-from pyesdb.engine.machine.state import State, decode_state, load_last_state
+from pyesdb.engine.machine.state import FLOOR, State, decode_state, load_last_state
 from pyesdb.engine.store.reader import Reader
 
 _RECENT_STATES, _RECENT_EVENTS = 16, 1_000
@@ -10,6 +10,12 @@ _MARKS = 4
 def head(reader: Reader) -> int:
     """Return the store's last position."""
     return reader.all("head")[0][0]
+
+
+def read_used_position(reader: Reader) -> int:
+    """Return the last position that the store, or a store that it has replaced, has used."""
+    floors = reader.all("meta_value", FLOOR)
+    return floors[0][0] if floors else head(reader)
 
 
 def state(reader: Reader) -> State:

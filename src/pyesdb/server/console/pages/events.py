@@ -167,7 +167,11 @@ async def _load_histogram(visit: Visit) -> Histogram:
     *positions, minute_ago = await visit.ask(b.PositionsAt(times))
     query = q.ReadAll(positions[0], select=_TICKS, limit=b.ROWS_MAX, backwards=True, system=True)
     ticks = sorted(event.position for event in (await visit.ask(query)).events)
-    counts = {position: position - bisect(ticks, position) for position in (*positions, minute_ago)}
+    gaps = await _find_gaps(visit, positions[0], positions[-1])
+    counts: dict[int, int] = {}
+    for position in *positions, minute_ago:
+        skipped = sum(length for gap_end, length in gaps.items() if gap_end <= position)
+        counts[position] = position - bisect(ticks, position) - skipped
     columns: list[Column] = []
     page_url = visit.here(as_of=None, period=name, before=None, event=None, top=None)
     for edge, (before, after) in zip(edges, pairwise(positions), strict=True):
@@ -181,6 +185,19 @@ async def _load_histogram(visit: Visit) -> Histogram:
     total = counts[positions[-1]] - counts[positions[0]]
     rate = counts[positions[-1]] - counts[minute_ago]
     return Histogram(name, period.columns * period.step_s, columns, total, rate, end)
+
+
+async def _find_gaps(visit: Visit, after: int, until: int) -> dict[int, int]:
+    """Return the lengths of the gaps that set-backs have left in a range, by last position."""
+    gaps: dict[int, int] = {}
+    starts = {shared.position for shared in (await visit.store.info()).continues}
+    for start in sorted(starts):
+        if after <= start < until:
+            query = b.Previews(after=start, before=until + 1, backwards=False, limit=1, system=True)
+            events = (await visit.ask(query)).events
+            end = events[0].position - 1 if events else until
+            gaps.setdefault(end, end - start)
+    return gaps
 
 
 @lru_cache
