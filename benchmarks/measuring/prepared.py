@@ -15,9 +15,10 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.measuring import releases
+import pyesdb
 from benchmarks.measuring.sides import Missing, Opener
 from benchmarks.measuring.work import BODIES, EVENTS_PER_STREAM, Body, stream_name
+from pyesdb.engine.sqlite.formats import FORMAT
 
 AT_ONCE = 1000
 """Events per call. More would help us and harm UmaDB, whose list of free pages grows by it."""
@@ -87,15 +88,20 @@ def filled(
 
 
 def tenants(place: Path, count: int) -> Path:
-    """A directory of the latest release, with empty stores that stay open while they are idle."""
+    """A directory with empty stores that stay open while they are idle.
+
+    The measured tree creates them. A migration would make each store compile its statements again
+    during the rounds, which use one of 2,000 stores only a few times.
+    """
     place.mkdir(parents=True, exist_ok=True)
-    directory, step = place / f"tenants-{count}-{releases.LATEST}", os.cpu_count() or 1
+    directory = place / f"tenants-{count}-format-{FORMAT}"
+    step = os.cpu_count() or 1
     with directory.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # contestants start at the same time
         if directory.exists():
             return directory
         with tempfile.TemporaryDirectory(dir=place) as staging:
-            source = releases.extract(releases.LATEST, Path(staging))
+            source = Path(pyesdb.__file__).parents[1]
             command = [sys.executable, "-c", _CREATE, data := Path(staging, "data")]
             environment = {**os.environ, "PYTHONPATH": str(source)}
             creators = [
