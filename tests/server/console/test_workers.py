@@ -12,8 +12,10 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
+from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.watching import workers as registry
+from pyesdb.model.calls.monitoring import ListNodeWorkers
 from pyesdb.server.calls import shared
 from pyesdb.server.monitoring import workers as views
 from pyesdb.wire.processes import find_owner
@@ -217,6 +219,7 @@ def test_the_failure_of_a_stopped_worker_is_shown_without_error_text_or_stream_n
     failure = site.projections(state="failing")[0]["failure"]
     assert (failure["error"], failure["position"], failure["stream"]) == ("ValueError", 2, None)
     assert "counts in t-2 fails at event 2 (Bad).ValueError" in site.problems()[0]
+    assert "ada" not in repr(backend_of(site.db).administer(ListNodeWorkers()))  # for other nodes
 
 
 def test_a_frozen_store_without_a_worker_is_not_reported(site: Site) -> None:

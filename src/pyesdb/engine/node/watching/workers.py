@@ -4,6 +4,8 @@ Invariants:
 - A token's workers report only the stores that the token may read.
 - All reports take at most `BYTES_MAX`, and the reports of one token half of that. The reports of
   ended workers are evicted first. The last quarter is reserved for stores with a problem.
+- An error's text is returned only while its worker runs, because it may quote an event, and an
+  older node that asks for the reports does not hide it after an erasure.
 """
 
 import threading
@@ -20,6 +22,7 @@ from pyesdb.engine.node.watching.holds import find_holds
 from pyesdb.model.calls.administration import ListHolds
 from pyesdb.model.calls.worker_reports import (
     NodeWorkers,
+    ProjectionProgress,
     ServedStore,
     WorkerIdentity,
     WorkerRecord,
@@ -186,7 +189,7 @@ class WorkerRegistry:
         with self._mutex:
             self._drop_old_workers()
             records = [_to_record(worker, store_ids) for worker in self._workers.values()]
-        return NodeWorkers(self._started_at, records)
+        return NodeWorkers(self._started_at, list(map(_strip_stale_texts, records)))
 
 
 def _to_record(worker: _Worker, store_ids: Collection[str] | None) -> WorkerRecord:
@@ -197,6 +200,22 @@ def _to_record(worker: _Worker, store_ids: Collection[str] | None) -> WorkerReco
     stores = list(known.values() if store_ids is None else filter(None, map(known.get, store_ids)))
     fields = worker.id, worker.token, worker.identity
     return WorkerRecord(*fields, state, since, worker.is_partial, stores)
+
+
+def _strip_stale_texts(record: WorkerRecord) -> WorkerRecord:
+    if record.state == "running":
+        return record
+    stores = [
+        replace(store, projections=tuple(map(_strip_texts, store.projections)))
+        if store.has_problem
+        else store
+        for store in record.stores
+    ]
+    return replace(record, stores=stores)
+
+
+def _strip_texts(progress: ProjectionProgress) -> ProjectionProgress:
+    return replace(progress, failure=progress.failure and progress.failure.strip_texts())
 
 
 def _estimate_size(store: ServedStore) -> int:
