@@ -496,3 +496,4 @@ def test_a_table_that_a_migration_has_emptied_hides_no_erasure(local: Harness) -
     status = people.catch_up(club.store, club.path)
     assert "ada" in club.names()
     assert "erased values may remain" in status.error
+    assert "docs/reference/errors.md" in status.error
