@@ -93,7 +93,7 @@ def test_a_double_click_runs_an_action_once(admin: Browser) -> None:
         ({"data": "[" * 100_000}, 400, "The data is not JSON"),
         ({"metadata": "[]"}, 400, "not a JSON object"),
         ({"expected": "soon"}, 400, "must be a number"),
-        ({"expected": "3"}, 409, "wrong_expected_version"),
+        ({"expected": "3"}, 409, "not at 3"),
         ({"stream": "$x"}, 400, "reserved"),
         ({"type": ""}, 400, "missing"),
     ],

@@ -69,7 +69,7 @@ def test_an_undeclared_table_needs_owns_and_no_rebuild(kit: Kit, run_old: RunOld
     run_old(0)
     kit.change("UPDATE totals SET n = 100")
     kit.store.append("a", NewEvent("Counted"))
-    with pytest.raises(pyesdb.RequestError, match=r"add `owns\('totals', store=...\)`"):
+    with pytest.raises(pyesdb.RequestError, match=r"Add `owns\('totals', store=...\)`"):
         work(kit, declare(owns=False))
     assert read_total(kit) == 100
     assert (work(kit, declare(owns=True)), read_total(kit)) == ([], 101)

@@ -12,7 +12,7 @@ from pyesdb.model.calls import worker_reports as w
 from pyesdb.model.calls.queries import Reached, SubscriptionRow
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.erasures import find_last_erasure
-from pyesdb.model.losses import LossKind
+from pyesdb.model.losses import LossKind, to_status_text
 from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.projections import HandlerFailed, ProjectionSuperseded
 from pyesdb.projections.checkpoints.checkpoint import History
@@ -226,6 +226,7 @@ def _describe_failure(
     if isinstance(error, HandlerFailed) and error.__cause__ is not None:
         names = to_reportable(error.event.type), to_reportable(error.event.stream)
         event, error = w.FailedEvent(error.event.position, *names), error.__cause__
-    text = to_reportable(mask_secrets(f"{type(error).__name__}: {error}"), w.ERROR_MAX)
+    text = mask_secrets(f"{type(error).__name__}: {to_status_text(error)}")
+    text = to_reportable(text, w.ERROR_MAX)
     last_erasure = find_last_erasure(job.progress.erasures)
     return w.ProjectionFailure(text, since, event, is_superseded, last_erasure)
