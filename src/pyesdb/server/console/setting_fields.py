@@ -76,8 +76,10 @@ def parse(form: Form, name: str) -> Any:
         return None
     if text.KINDS[name] == "duration":
         check_unit(value, name)
-    elif text.KINDS[name] in ("int", "size") and (number := parse_whole_number(value)):
-        return number  # the page shows it with separators
+    elif text.KINDS[name] in ("int", "size"):
+        number = parse_whole_number(value)  # the page shows it with separators
+        if number:
+            return number
     return text.parse(name, value)
 
 

@@ -278,10 +278,10 @@ def test_an_interrupted_read_skips_nothing(
 
     def interrupted(*arguments: Any) -> Any:
         count = next(calls)
-        found = ask(*arguments) if number % 2 else None
+        answer = ask(*arguments) if number % 2 else None
         if count == number // 2:
             raise KeyboardInterrupt
-        return ask(*arguments) if found is None else found
+        return ask(*arguments) if answer is None else answer
 
     monkeypatch.setattr(runtime, "ask_short", interrupted)
     found: list[Any] = []

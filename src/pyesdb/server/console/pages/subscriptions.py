@@ -325,7 +325,8 @@ async def edit_subscription(visit: Visit) -> ActionForm:
     workers = reversed(_sort_workers(await load_store_work(visit)))
     declared = next((row.settings[info.name] for row in workers if info.name in row.settings), ())
     fields = _build_fields(info.settings, declared)
-    title, subject = f"Settings of {info.name}", (state.number, info.settings, declared)
+    title = f"Settings of {info.name}"
+    subject = state.number, info.settings, declared
     return ActionForm(title, about, "Save", submit, page_url(visit), fields, subject=subject)
 
 
