@@ -107,4 +107,4 @@ def test_a_long_atomic_rebuild_names_the_option_once(
     lite.rebuild(projection, atomic=False)
     assert not caplog.text
     lite.rebuild(projection)
-    assert caplog.text.count("--no-atomic") == 1
+    assert caplog.text.count("A rebuild that is not atomic commits in batches") == 1

@@ -68,7 +68,7 @@ def skip(kit: Kit, projection: Any) -> Any:
 
 
 def fail_and_skip(kit: Kit, projection: Any) -> Any:
-    with pytest.raises(HandlerFailed, match="--skip"):
+    with pytest.raises(HandlerFailed, match=r"skip the event with skip\(\)"):
         kit.catch_up(projection)
     return skip(kit, projection)
 

@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 import pyesdb
+from pyesdb.model.losses import to_status_text
 from pyesdb.projections import (
     HandlersChanged,
     Projection,
@@ -302,10 +303,10 @@ def test_all_callers_follow_the_verdict(
     assert (CALLS.positions, status.code) == ([], 1)
     if isinstance(verdict, Stopped):
         assert str(error) == str(verdict.error)
-    assert " ".join(str(error).split()) in " ".join((status.out + status.err).split())
+    assert " ".join(to_status_text(error).split()) in " ".join((status.out + status.err).split())
     with pytest.raises(pyesdb.PyesdbError) as waited:
         projection.wait_for(lite.store, lite.target, position, timeout=0)
+    texts = str(error), to_status_text(error)  # a stored error has the options of a status
+    is_quoted = any(text in str(waited.value) for text in texts)
     # at these three, it waits for another release or a worker, and its timeout says so
-    assert row.reason in ("superseded", "history", "set_back", "gap") or str(error) in str(
-        waited.value
-    )
+    assert row.reason in ("superseded", "history", "set_back", "gap") or is_quoted

@@ -240,7 +240,8 @@ def test_every_interface_warns_of_a_token_that_expires_soon(interfaces: Interfac
     assert warning.startswith("The token shop expires at")
     assert run_here("access", "list", "--url", interfaces.url, "--json").error["message"] == warning
     assert interfaces.client.get("/tokens").json()["warnings"] == [warning]
-    assert interfaces.user.get("/access").one("#expiries").text == warning.replace("`", "")
+    shown = warning.replace("`", "").replace("Z.", "+00:00.")  # in the browser's zone
+    assert interfaces.user.get("/access").one("#expiries").text == shown
 
 
 @pytest.mark.parametrize("interface", ["sync", "aio", "cli", "http"])

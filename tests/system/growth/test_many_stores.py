@@ -129,6 +129,7 @@ def other(t: Tenants) -> tuple[str]:
 ROWS = [
     task("resize", prepare=Tenants.append),
     task("idle"),
+    task("long calls"),
     task("refresh", prepare=Tenants.create_another),
     task("age", prepare=Tenants.append),
     task("trash"),
